@@ -124,6 +124,16 @@ impl From<Bytes> for Keys {
     }
 }
 
+/// CRC-16/XMODEM: polynomial 0x1021 = x^12 + x^5 + 1, not reflected. Continues from `crc`, which is 0 at first. The shifts divide
+/// eight bits at a time.
+pub(crate) fn crc16(crc: u16, bytes: &[u8]) -> u16 {
+    bytes.iter().fold(crc, |crc, byte| {
+        let high = (crc >> 8) ^ u16::from(*byte);
+        let quotient = high ^ (high >> 4);
+        (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,14 +7,13 @@
 
 use alloc::vec::Vec;
 
-use quorlock_resp::{Limits, Value, encode};
+use quorlock_resp::{Limits, encode};
 
 use super::{Client, Output};
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::slots_reply::{self, SlotRange};
-use crate::config::ClusterConfig;
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::nodes::NodeState;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -22,61 +21,6 @@ use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::wire::command::CommandId;
 use crate::wire::reply::{Answer, CommandError};
-
-/// What the client knows of the cluster.
-#[derive(Debug)]
-pub(super) struct Cluster {
-    config: ClusterConfig,
-    /// The address of each node, including those that were dropped.
-    endpoints: Vec<Endpoint>,
-    /// Nodes that have slots, as far as we know.
-    owners: NodeSet,
-    /// The node that was last asked for the map, and when.
-    asked: Option<(NodeId, Instant)>,
-    /// When the client asks for the map next.
-    due: Instant,
-    /// Something has changed since the client asked.
-    wanted: bool,
-    /// How many times the client has wanted the map again since it was last connected to the primary of each slot. The pauses
-    /// grow with this number.
-    attempts: u32,
-}
-
-impl Cluster {
-    pub(super) const fn new(config: ClusterConfig) -> Self {
-        Self {
-            config,
-            endpoints: Vec::new(),
-            owners: NodeSet::EMPTY,
-            asked: None,
-            due: Instant::NEVER,
-            wanted: false,
-            attempts: 0,
-        }
-    }
-
-    /// When the client asks for the map next.
-    pub(super) fn due(&self) -> Option<Instant> {
-        Some(self.due).filter(|at| *at != Instant::NEVER)
-    }
-
-    pub(super) fn endpoint(&self, node: NodeId) -> Option<&Endpoint> {
-        self.endpoints.get(node.index())
-    }
-
-    /// The node to ask instead, if the reply names one.
-    pub(super) fn redirect(&self, node: NodeId, reply: Value<'_>) -> Option<Redirect> {
-        let (Value::Error(line) | Value::BulkError(line)) = reply else {
-            return None;
-        };
-        Redirect::read(line, self.endpoint(node)?)
-    }
-
-    /// Reads the slots from a reply; `None` if it can't be read.
-    pub(super) fn slots(&self, node: NodeId, reply: Value<'_>) -> Option<Vec<SlotRange>> {
-        slots_reply::read(reply, self.endpoint(node)?)
-    }
-}
 
 impl Client {
     /// Connects to the seeds that are not in use yet.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use quorlock_resp::Value;
 
 use super::Client;
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::SlotRange;
 use crate::connection::health::{Link, LinkPhase, NodeRequest};

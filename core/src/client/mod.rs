@@ -10,8 +10,8 @@ use core::mem;
 use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use cluster::Cluster;
 
+use crate::cluster::Cluster;
 use crate::cluster::endpoint::Endpoint;
 use crate::config::{Config, ConfigError, Credentials};
 use crate::connection::health::{Link, LinkDuty, LinkPhase, NodeRequest};

@@ -5,3 +5,70 @@ pub(crate) mod redirect;
 pub(crate) mod slots;
 pub(crate) mod slots_reply;
 pub(crate) mod topology;
+
+use alloc::vec::Vec;
+
+use quorlock_resp::Value;
+
+use endpoint::Endpoint;
+use redirect::Redirect;
+use slots_reply::SlotRange;
+
+use crate::config::ClusterConfig;
+use crate::nodes::id::{NodeId, NodeSet};
+use crate::time::Instant;
+
+/// What the client knows of the cluster.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) config: ClusterConfig,
+    /// The address of each node, including those that were dropped.
+    pub(crate) endpoints: Vec<Endpoint>,
+    /// Nodes that have slots, as far as we know.
+    pub(crate) owners: NodeSet,
+    /// The node that was last asked for the map, and when.
+    pub(crate) asked: Option<(NodeId, Instant)>,
+    /// When the client asks for the map next.
+    pub(crate) due: Instant,
+    /// Something has changed since the client asked.
+    pub(crate) wanted: bool,
+    /// How many times the client has wanted the map again since it was last connected to the primary of each slot. The pauses
+    /// grow with this number.
+    pub(crate) attempts: u32,
+}
+
+impl Cluster {
+    pub(crate) const fn new(config: ClusterConfig) -> Self {
+        Self {
+            config,
+            endpoints: Vec::new(),
+            owners: NodeSet::EMPTY,
+            asked: None,
+            due: Instant::NEVER,
+            wanted: false,
+            attempts: 0,
+        }
+    }
+
+    /// When the client asks for the map next.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        Some(self.due).filter(|at| *at != Instant::NEVER)
+    }
+
+    pub(crate) fn endpoint(&self, node: NodeId) -> Option<&Endpoint> {
+        self.endpoints.get(node.index())
+    }
+
+    /// The node to ask instead, if the reply names one.
+    pub(crate) fn redirect(&self, node: NodeId, reply: Value<'_>) -> Option<Redirect> {
+        let (Value::Error(line) | Value::BulkError(line)) = reply else {
+            return None;
+        };
+        Redirect::read(line, self.endpoint(node)?)
+    }
+
+    /// Reads the slots from a reply; `None` if it can't be read.
+    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Option<Vec<SlotRange>> {
+        slots_reply::read(reply, self.endpoint(node)?)
+    }
+}

@@ -5,6 +5,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use crate::keys::crc16;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Group;
 
@@ -69,16 +70,6 @@ fn letters(crc: u16, slot: u16) -> Option<[u8; 3]> {
             let readable = second.is_ascii_alphanumeric() && third.is_ascii_alphanumeric();
             readable.then_some([first, second, third])
         })
-    })
-}
-
-/// CRC-16/XMODEM: polynomial 0x1021 = x^12 + x^5 + 1, not reflected. Continues from `crc`, which is 0 at first. The shifts divide
-/// eight bits at a time.
-pub(crate) fn crc16(crc: u16, bytes: &[u8]) -> u16 {
-    bytes.iter().fold(crc, |crc, byte| {
-        let high = (crc >> 8) ^ u16::from(*byte);
-        let quotient = high ^ (high >> 4);
-        (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
     })
 }
 

@@ -9,7 +9,7 @@
 
 use core::time::Duration;
 
-use super::history::{LastRefusal, Refusals};
+use super::refusals::{LastRefusal, Refusals};
 use super::round::Round;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;

@@ -1,14 +1,11 @@
 //! What earlier rounds of a lock have shown about the nodes and about other clients.
 
-use alloc::vec::Vec;
-
 use super::contention::Contention;
 use super::deleted_key::FormerOwner;
 use super::fairness::WaiterId;
+use super::refusals::Refusals;
 use super::round::Round;
-use crate::nodes::id::{NodeId, NodeSet};
-use crate::nodes::problem::Problem;
-use crate::time::Instant;
+use crate::nodes::id::NodeSet;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,41 +29,11 @@ impl History {
     pub(super) const NONE: Self = Self {
         contention: Contention::NONE,
         last_round: None,
-        refusals: Refusals(Vec::new()),
+        refusals: Refusals::NONE,
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         tokens_too_low: 0,
         waiter: None,
         placed_on: NodeSet::EMPTY,
     };
-}
-
-/// The last refusal of each node, for error reports and for the pauses.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Refusals(Vec<LastRefusal>);
-
-/// The last refusal of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct LastRefusal {
-    pub(crate) node: NodeId,
-    pub(crate) at: Instant,
-    pub(crate) problem: Problem,
-}
-
-impl Refusals {
-    pub(crate) fn note(&mut self, node: NodeId, at: Instant, problem: Problem) {
-        let refusal = LastRefusal { node, at, problem };
-        match self.0.iter_mut().find(|known| known.node == node) {
-            Some(known) => *known = refusal,
-            None => self.0.push(refusal),
-        }
-    }
-
-    pub(crate) fn of(&self, node: NodeId) -> Option<&LastRefusal> {
-        self.0.iter().find(|refusal| refusal.node == node)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &LastRefusal> {
-        self.0.iter()
-    }
 }

@@ -16,6 +16,7 @@ mod deleted_key;
 pub(crate) mod fairness;
 mod history;
 pub(crate) mod lease;
+mod refusals;
 pub(crate) mod release;
 pub(crate) mod renewals;
 pub(crate) mod round;

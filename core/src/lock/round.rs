@@ -3,7 +3,6 @@
 use core::time::Duration;
 
 use super::fairness::FairQueue;
-use super::split_vote::Contest;
 use crate::cluster::redirect::Redirects;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -51,6 +50,33 @@ pub(crate) struct Round {
     pub(crate) ends: Instant,
     /// What the round knows about other clients that want the lock at the same time.
     pub(crate) contest: Contest,
+}
+
+/// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Contest {
+    /// The start of the first round of this contest. Each later round has kept the votes of the last one.
+    pub(crate) began: Instant,
+    /// The number of rounds that have kept votes.
+    pub(crate) kept: u32,
+    /// Nodes that a rival has. All other refusals come from older owners.
+    pub(crate) rivals: NodeSet,
+    /// When nodes without an answer become late.
+    pub(crate) patience_ends: Instant,
+    /// When the other nodes are asked again.
+    pub(crate) ask_again_at: Instant,
+}
+
+impl Contest {
+    pub(crate) const fn of(began: Instant) -> Self {
+        Self {
+            began,
+            kept: 0,
+            rivals: NodeSet::EMPTY,
+            patience_ends: Instant::NEVER,
+            ask_again_at: Instant::NEVER,
+        }
+    }
 }
 
 /// When a node may execute an acquire: from its sending to the end of its round.

@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 
-use super::round::Round;
+use super::round::{Contest, Round};
 use crate::nodes::id::NodeSet;
 use crate::quorum::Decision;
 use crate::time::Instant;
@@ -39,32 +39,7 @@ pub(crate) enum Step {
     Yield,
 }
 
-/// What a round knows about the other clients that compete for the lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Contest {
-    /// The start of the first round of this contest. Each later round has kept the votes of the last one.
-    pub(crate) began: Instant,
-    /// The number of rounds that have kept votes.
-    pub(crate) kept: u32,
-    /// Nodes that a rival has. All other refusals come from older owners.
-    pub(crate) rivals: NodeSet,
-    /// When nodes without an answer become late.
-    pub(crate) patience_ends: Instant,
-    /// When the other nodes are asked again.
-    pub(crate) ask_again_at: Instant,
-}
-
 impl Contest {
-    pub(crate) const fn of(began: Instant) -> Self {
-        Self {
-            began,
-            kept: 0,
-            rivals: NodeSet::EMPTY,
-            patience_ends: Instant::NEVER,
-            ask_again_at: Instant::NEVER,
-        }
-    }
-
     /// The contest of the next round, which keeps the votes of this round.
     pub(crate) const fn next(self) -> Self {
         Self {

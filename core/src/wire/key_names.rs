@@ -7,7 +7,8 @@
 use bytes::BytesMut;
 use quorlock_resp::encode;
 
-use crate::cluster::slots::{HashSlot, crc16, ending_for_slot, hash_tag};
+use crate::cluster::slots::{HashSlot, ending_for_slot, hash_tag};
+use crate::keys::crc16;
 use crate::owner::hex;
 
 /// The sorted set with the highest fencing tokens that a node has granted: one member for each [`counter`]. In a cluster there is
