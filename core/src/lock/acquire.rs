@@ -656,7 +656,10 @@ impl Lock {
         let keys = self.request.keys.clone();
         let mut release = Release::new(keys, round.owner, asked, round.group.needed, ends);
         release.held = round.granted;
-        release.place = self.place;
+        release.queue = self.place.map(|place| FairQueue {
+            waiter: None,
+            place,
+        });
         // so another client can still adopt the lock, but not for longer than its lease would have lasted
         let until = self.requested + self.request.ttl.as_duration();
         let former = self.request.adopts;
@@ -684,9 +687,9 @@ impl Lock {
             report_by,
         });
         // this release also takes the waiter out of its queues
-        release.place = self.place;
+        let waiter = self.history().waiter;
+        release.queue = self.place.map(|place| FairQueue { waiter, place });
         if let Some(history) = &mut self.history {
-            release.waiter = history.waiter;
             history.placed_on = history.placed_on.difference(lease.may_hold);
         }
         Some(release)

@@ -1,4 +1,4 @@
-//! What all locks of a client share: the time, the nodes, and the queues of commands and events.
+//! What all locks of a client share: the time, the nodes, open releases, and the queues of commands and events.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::release::Release;
 use super::renewals::Renewals;
+use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
 use crate::event::Event;
@@ -16,8 +17,10 @@ use crate::owner::Owner;
 use crate::quorum::Group;
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
-use crate::util::slab::Slab;
+use crate::util::slab::{Id, Slab};
 use crate::wire::command::Command;
+use crate::wire::reply::{CommandError, ReleaseReply};
+use crate::wire::server_error::ServerError;
 
 /// Everything that a lock uses besides its own state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -129,5 +132,140 @@ impl Context {
     /// The latest end of a key on a node that executes the command now.
     pub(crate) fn keys_end(&self, ttl: Ttl) -> Instant {
         self.now + self.config.drift.longest(ttl)
+    }
+}
+
+/// A release outlives its lock, so the context keeps it and lets it act.
+impl Context {
+    pub(crate) fn start_release(&mut self, release: Release) {
+        let id = self.add_release(release);
+        self.send_release(id, self.nodes.connected, false);
+        self.settle_release(id);
+    }
+
+    /// Adds a release without sending it.
+    pub(crate) fn add_release(&mut self, release: Release) -> Id {
+        let id = self.releases.insert(|_| release);
+        if self.config.cluster.is_some() {
+            self.retarget_release(id);
+        }
+        id
+    }
+
+    /// Sends a release to those of `nodes` that have not been sent it yet.
+    pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, full_text: bool) {
+        if let Some(release) = self.releases.get_mut(id) {
+            release.send(id, self.now, (nodes, full_text), &mut self.commands);
+        }
+    }
+
+    pub(crate) fn on_release_answer(
+        &mut self,
+        node: NodeId,
+        id: Id,
+        answer: Result<ReleaseReply, CommandError>,
+    ) {
+        let Some(release) = self.releases.get_mut(id) else {
+            return;
+        };
+        match answer {
+            Ok(reply) => release.on_reply(self.now, &self.nodes, node, reply),
+            Err(error) => {
+                if release.on_error(self.now, &mut self.nodes, node, &error) {
+                    self.send_release(id, self.nodes.connected.intersection(node.into()), true);
+                }
+            }
+        }
+        self.on_release_timeout(id);
+    }
+
+    /// Sends the release on its own to a node that has refused a handover.
+    pub(crate) fn resend_release(&mut self, node: NodeId, id: Id, error: &ServerError) {
+        if let Some(release) = self.releases.get_mut(id) {
+            release.on_handover_refused(self.now, node, error);
+            self.send_release(id, self.nodes.connected.intersection(node.into()), true);
+            self.settle_release(id);
+        }
+    }
+
+    pub(crate) fn on_release_timeout(&mut self, id: Id) {
+        let release = self.releases.get_mut(id);
+        if release.is_some_and(|release| release.end_pause(self.now)) {
+            self.retarget_release(id);
+            self.send_release(id, self.nodes.connected, false);
+        }
+        self.settle_release(id);
+    }
+
+    /// Reports a release when its verdict is certain, and drops it when it is complete.
+    pub(crate) fn settle_release(&mut self, id: Id) {
+        let Some(release) = self.releases.get_mut(id) else {
+            return;
+        };
+        if let Some(released) = release.settle(self.now) {
+            self.events.push_back(Event::Released(released));
+        }
+        if release.unconfirmed().is_empty() {
+            self.releases.remove(id);
+        } else {
+            let next = release.next_deadline(self.now);
+            self.releases.set_timer(id, next);
+        }
+    }
+
+    /// Sends every waiting release to a node that is connected again.
+    pub(crate) fn send_releases_to(&mut self, node: NodeId) {
+        for id in self.releases.ids() {
+            self.retarget_release(id);
+            self.send_release(id, node.into(), false);
+        }
+    }
+
+    /// Reports all releases as they are, because the client ends.
+    pub(crate) fn report_all_releases(&mut self) {
+        for id in self.releases.ids() {
+            if let Some(release) = self.releases.get_mut(id)
+                && let Some(report_to) = &mut release.report_to
+            {
+                report_to.report_by = self.now;
+                self.settle_release(id);
+            }
+        }
+    }
+
+    /// In a cluster, sends a release to the node that now has the slot, unless an answer to it is open. A slot moves together
+    /// with its keys.
+    pub(crate) fn retarget_release(&mut self, id: Id) {
+        let connected = self.nodes.connected;
+        let Some(release) = self.releases.get(id) else {
+            return;
+        };
+        let voters = self.group(&release.keys, connected).voters;
+        if self.topology.is_cluster()
+            && let Some(release) = self.releases.get_mut(id)
+            && release.pending.is_empty()
+        {
+            release.redirects = Redirects::NONE;
+            if release.asked != voters {
+                release.retarget(voters);
+                self.send_release(id, connected, false);
+            }
+        }
+    }
+
+    /// Handles slots of the cluster that have moved.
+    pub(crate) fn retarget_releases(&mut self) {
+        for id in self.releases.ids() {
+            self.retarget_release(id);
+        }
+    }
+
+    /// A node of a cluster has redirected a release.
+    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: (NodeId, bool)) {
+        let release = self.releases.get_mut(id);
+        if release.is_some_and(|release| release.redirect(self.now, node, to)) {
+            self.send_release(id, self.nodes.connected, false);
+        }
+        self.settle_release(id);
     }
 }

@@ -3,19 +3,20 @@
 //! A release starts when a lock is given back or cancelled, and after a lost round. It lives on after its lock. If a connection
 //! ends, the client sends the release again on the next one.
 
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use super::context::Context;
 use super::fairness::{FairQueue, WaiterId};
 use super::round::AcquireWindow;
 use crate::cluster::redirect::Redirects;
-use crate::event::{Event, LockId, ReleaseReport, Released, Verdict};
+use crate::event::{LockId, ReleaseReport, Released, Verdict};
 use crate::keys::Keys;
+use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
-use crate::wire::command::{Claim, Command, Operation, Request};
+use crate::wire::command::{Claim, Command, Request};
 use crate::wire::reply::{CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -34,10 +35,8 @@ const AFTER_DEADLINE: Duration = Duration::from_millis(5);
 pub(crate) struct Release {
     pub(crate) keys: Keys,
     pub(crate) owner: Owner,
-    /// The waiter to take out of the fair queues.
-    pub(crate) waiter: Option<WaiterId>,
-    /// How long a place in the fair queues lasts; `None` without such queues.
-    pub(crate) place: Option<Duration>,
+    /// The fair queue of the lock, and the waiter to take out of it.
+    pub(crate) queue: Option<FairQueue>,
     /// Every node that may have our key.
     pub(crate) asked: NodeSet,
     /// Nodes that certainly had our key.
@@ -47,13 +46,13 @@ pub(crate) struct Release {
     /// Nodes that get the release as soon as they are connected.
     pub(crate) unsent: NodeSet,
     /// Nodes that get the release again after a pause.
-    pub(crate) retrying: NodeSet,
+    retrying: NodeSet,
     /// Nodes whose answer to an earlier release was lost. If the key is gone there, that release may have deleted it.
-    pub(crate) repeated: NodeSet,
+    repeated: NodeSet,
     /// Nodes that may still execute an acquire from an earlier connection, perhaps after the release.
-    pub(crate) early: NodeSet,
+    early: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    pub(crate) reloaded: NodeSet,
+    reloaded: NodeSet,
     /// Redirects between the nodes of a cluster.
     pub(crate) redirects: Redirects,
     released: NodeSet,
@@ -62,20 +61,20 @@ pub(crate) struct Release {
     /// The votes that make a quorum.
     needed: usize,
     /// When the last lease ends on all nodes.
-    pub(crate) keys_end: Instant,
+    keys_end: Instant,
     /// When a node may still execute the acquire.
-    pub(crate) window: AcquireWindow,
+    window: AcquireWindow,
     /// When the release is sent again to nodes that answered with an error.
-    pub(crate) retry_at: Instant,
+    retry_at: Instant,
     /// The caller that waits for the verdict, if there is one.
     pub(crate) report_to: Option<ReportTo>,
     /// An owner that gets the key until this time, instead of deleting it: [`Owner::DONE`], or the owner from which a lost round
     /// has adopted the lock.
     pub(crate) next_owner: Option<(Owner, Instant)>,
     /// Nodes that have given the key to the next owner.
-    pub(crate) given: NodeSet,
+    given: NodeSet,
     /// Nodes that can't give the key to the next owner, so they delete it.
-    pub(crate) only_delete: NodeSet,
+    only_delete: NodeSet,
 }
 
 /// The caller that has requested a release.
@@ -100,8 +99,7 @@ impl Release {
         Self {
             keys,
             owner,
-            waiter: None,
-            place: None,
+            queue: None,
             asked,
             held: NodeSet::EMPTY,
             pending: NodeSet::EMPTY,
@@ -125,35 +123,172 @@ impl Release {
         }
     }
 
-    /// The requests for these nodes at `now`: to give the key to the next owner, or to delete it.
-    pub(crate) fn requests(&self, to: NodeSet, now: Instant) -> [(NodeSet, Request); 2] {
-        let only_delete = to.intersection(self.only_delete);
-        let next_owner = self.next_owner.filter(|(_, until)| *until > now);
-        [
-            (to.difference(only_delete), self.request(next_owner, now)),
-            (only_delete, self.request(None, now)),
-        ]
+    /// Sends the release to those of `nodes` that have not been sent it yet. `id` is its name.
+    pub(crate) fn send(
+        &mut self,
+        id: Id,
+        now: Instant,
+        (nodes, full_text): (NodeSet, bool),
+        commands: &mut VecDeque<Command>,
+    ) {
+        let to = self.unsent.intersection(nodes);
+        self.early = if now < self.window.until + AFTER_DEADLINE {
+            self.early.union(to)
+        } else {
+            self.early.difference(to)
+        };
+        self.unsent = self.unsent.difference(to);
+        self.pending = self.pending.union(to);
+        let command = |sender, to, request| Command {
+            asking: self.redirects.asking,
+            full_text,
+            ..Command::new((sender, 0), to, self.keys.clone(), request)
+        };
+        let mut delete_on = to;
+        if let Some((owner, deadline)) = self.next_owner
+            && let give_on = to.difference(self.only_delete)
+            && deadline > now
+            && !give_on.is_empty()
+        {
+            let claim = Claim {
+                owner,
+                ttl: Ttl::nearest(deadline.duration_since(now)),
+                token: None,
+                deadline,
+                queue: None,
+            };
+            let request = Request::HandOver {
+                from: self.owner,
+                to: claim,
+                adopts: owner != Owner::DONE,
+            };
+            // the acquire part of this handover belongs to no lock
+            let mut handover = command(Id::NONE, give_on, request);
+            handover.id.release = Some(id);
+            commands.push_back(handover);
+            delete_on = to.difference(give_on);
+        }
+        if !delete_on.is_empty() {
+            let (owner, queue) = (self.owner, self.queue);
+            commands.push_back(command(id, delete_on, Request::Release { owner, queue }));
+        }
     }
 
-    fn request(&self, next_owner: Option<(Owner, Instant)>, now: Instant) -> Request {
-        let from = self.owner;
-        let waiter = self.waiter;
-        let queue = self.place.map(|place| FairQueue { waiter, place });
-        let claim = next_owner.map(|(owner, deadline)| Claim {
-            owner,
-            ttl: Ttl::nearest(deadline.duration_since(now)),
-            token: None,
-            deadline,
-            queue: None,
-        });
-        match claim {
-            Some(to) => Request::HandOver {
-                from,
-                to,
-                adopts: to.owner != Owner::DONE,
-            },
-            None => Request::Release { owner: from, queue },
+    /// A node has executed the release.
+    pub(crate) fn on_reply(
+        &mut self,
+        now: Instant,
+        nodes: &Nodes,
+        node: NodeId,
+        mut reply: ReleaseReply,
+    ) {
+        if self.next_owner.is_some() && self.repeated.contains(node) {
+            // it may be the next owner that has the key there
+            reply = ReleaseReply::Released;
         }
+        self.count(node, reply);
+        let is_done = matches!(self.next_owner, Some((Owner::DONE, until)) if until > now)
+            && !self.only_delete.contains(node);
+        if is_done && reply != ReleaseReply::HeldByOther {
+            self.given.insert(node);
+        } else if is_done && !self.given.contains(node) {
+            // the key belongs to a waiter that will not get a quorum, and then gives it back
+            self.retry(node, now + RETRY);
+        }
+        // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
+        // until its deadline. We know when the release was sent, but not when the node has executed it.
+        if self.early.contains(node) && nodes.may_execute_late(node, self.window.from) {
+            self.retry(node, self.window.until + AFTER_DEADLINE);
+        }
+    }
+
+    /// The release has failed on a node. Returns true if the node must get it again at once, with the text of the script.
+    pub(crate) fn on_error(
+        &mut self,
+        now: Instant,
+        nodes: &mut Nodes,
+        node: NodeId,
+        error: &CommandError,
+    ) -> bool {
+        self.pending.remove(node);
+        match error {
+            CommandError::ConnectionLost => {
+                self.reloaded.remove(node);
+                self.repeated.insert(node);
+                self.unsent.insert(node);
+            }
+            CommandError::NotSent(_) => {
+                self.unsent.insert(node);
+            }
+            CommandError::Refused(error) => match error.kind() {
+                ErrorKind::NoScript if self.reloaded.insert(node) => {
+                    self.unsent.insert(node);
+                    return true;
+                }
+                ErrorKind::NoScript | ErrorKind::Transient => {
+                    self.reloaded.remove(node);
+                    self.retry(node, now + RETRY);
+                }
+                // the node will never execute the release, so the key stays until it expires
+                ErrorKind::Permanent if self.held.contains(node) => {
+                    nodes.keeps_key_until(node, self.keys_end);
+                }
+                ErrorKind::Permanent => {}
+            },
+        }
+        false
+    }
+
+    /// A node has refused the handover that included this release. It gets the release again, at once or after a pause.
+    pub(crate) fn on_handover_refused(&mut self, now: Instant, node: NodeId, error: &ServerError) {
+        self.pending.remove(node);
+        // a full server can still delete a key
+        let is_full = error.message().starts_with("OOM");
+        if self.next_owner.is_some() && error.kind() == ErrorKind::Transient && !is_full {
+            return self.retry(node, now + RETRY);
+        }
+        if error.kind() != ErrorKind::NoScript {
+            self.only_delete.insert(node);
+        }
+        self.unsent.insert(node);
+    }
+
+    /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses.
+    pub(crate) fn redirect(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        (to, asking): (NodeId, bool),
+    ) -> bool {
+        self.pending.remove(node);
+        let follows = self.redirects.follow(asking);
+        if follows {
+            self.retarget(to.into());
+        } else {
+            self.retry(node, now + RETRY);
+        }
+        follows
+    }
+
+    /// Ends the pause after an error, if its time is over. Returns true if the release must be sent again.
+    pub(crate) fn end_pause(&mut self, now: Instant) -> bool {
+        let is_due = self.retry_at <= now;
+        if is_due {
+            self.retry_at = Instant::NEVER;
+            self.unsent = self.unsent.union(core::mem::take(&mut self.retrying));
+        }
+        is_due
+    }
+
+    /// Gives up on nodes that can't be reached, if it is time for that. Returns the verdict once, when it is certain or due.
+    pub(crate) fn settle(&mut self, now: Instant) -> Option<Released> {
+        if self.keys_end + PATIENCE <= now {
+            self.unsent = NodeSet::EMPTY;
+            self.retrying = NodeSet::EMPTY;
+        }
+        let verdict = self.verdict(now)?;
+        self.report_to = None;
+        Some(verdict)
     }
 
     /// A release that takes a waiter out of the queues of these nodes. If it does not arrive, the places end after the time of
@@ -170,8 +305,10 @@ impl Release {
             until: ends,
         };
         let mut release = Self::new(keys, waiter.name(), nodes, nodes.len(), (ends, window));
-        release.waiter = Some(waiter);
-        release.place = Some(place);
+        release.queue = Some(FairQueue {
+            waiter: Some(waiter),
+            place,
+        });
         release
     }
 
@@ -193,13 +330,13 @@ impl Release {
     }
 
     /// Sends the release to this node again, at `at` or earlier.
-    pub(crate) fn retry(&mut self, node: NodeId, at: Instant) {
+    fn retry(&mut self, node: NodeId, at: Instant) {
         self.retrying.insert(node);
         self.retry_at = self.retry_at.min(at);
     }
 
     /// Counts an answer. Only the first answer of a node counts: a release that is repeated after an answer usually finds no key.
-    pub(crate) const fn count(&mut self, node: NodeId, reply: ReleaseReply) {
+    const fn count(&mut self, node: NodeId, reply: ReleaseReply) {
         self.pending.remove(node);
         let answered = self.released.union(self.missing).union(self.held_by_other);
         if answered.contains(node) {
@@ -229,7 +366,7 @@ impl Release {
     }
 
     /// The report, as soon as further answers can't change the verdict, or when it is due.
-    pub(crate) fn verdict(&self, now: Instant) -> Option<Released> {
+    fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
         let report = self.report();
         // these nodes did not have our key, and no earlier release of ours can have deleted it
@@ -265,252 +402,9 @@ impl Release {
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let report_by = self.report_to.map_or(Instant::NEVER, |to| to.report_by);
         let retry_at = Some(self.retry_at).filter(|_| !self.retrying.is_empty());
-        let later = [report_by, self.gives_up()].into_iter();
+        let later = [report_by, self.keys_end + PATIENCE].into_iter();
         let later = later.filter(|at| *at > now).chain(retry_at);
         later.min().unwrap_or(Instant::NEVER)
-    }
-
-    /// When the client stops waiting for nodes that can't be reached.
-    pub(crate) fn gives_up(&self) -> Instant {
-        self.keys_end + PATIENCE
-    }
-}
-
-impl Context {
-    pub(crate) fn start_release(&mut self, release: Release) {
-        let id = self.add_release(release);
-        self.send_release(id, self.nodes.connected, false);
-        self.settle_release(id);
-    }
-
-    /// Adds a release without sending it.
-    pub(crate) fn add_release(&mut self, release: Release) -> Id {
-        let id = self.releases.insert(|_| release);
-        if self.config.cluster.is_some() {
-            self.retarget_release(id);
-        }
-        id
-    }
-
-    /// Sends a release to those of `nodes` that have not been sent it yet.
-    pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, full_text: bool) {
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        let to = release.unsent.intersection(nodes);
-        if to.is_empty() {
-            return;
-        }
-        release.early = if self.now < release.window.until + AFTER_DEADLINE {
-            release.early.union(to)
-        } else {
-            release.early.difference(to)
-        };
-        release.unsent = release.unsent.difference(to);
-        release.pending = release.pending.union(to);
-        let requests = release.requests(to, self.now);
-        let asking = release.redirects.asking;
-        let keys = release.keys.clone();
-        for (to, request) in requests {
-            if to.is_empty() {
-                continue;
-            }
-            let mut command = Command::new((id, 0), to, keys.clone(), request);
-            if command.operation() == Operation::HandOver {
-                // the acquire part of this handover belongs to no lock
-                command.id.sender = Id::NONE;
-                command.id.release = Some(id);
-            }
-            self.send(Command {
-                asking,
-                full_text,
-                ..command
-            });
-        }
-    }
-
-    /// Sends every waiting release to a node that is connected again.
-    pub(crate) fn send_releases_to(&mut self, node: NodeId) {
-        for id in self.releases.ids() {
-            self.retarget_release(id);
-            self.send_release(id, node.into(), false);
-        }
-    }
-
-    pub(crate) fn on_release_answer(
-        &mut self,
-        node: NodeId,
-        id: Id,
-        answer: Result<ReleaseReply, CommandError>,
-    ) {
-        let connected = self.nodes.connected;
-        let retry_at = self.now + RETRY;
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        release.pending.remove(node);
-        match answer {
-            Ok(mut reply) => {
-                if release.next_owner.is_some() && release.repeated.contains(node) {
-                    // it may be the next owner that has the key there
-                    reply = ReleaseReply::Released;
-                }
-                release.count(node, reply);
-                let is_done = matches!(release.next_owner, Some((Owner::DONE, until)) if until > self.now)
-                    && !release.only_delete.contains(node);
-                if is_done && reply != ReleaseReply::HeldByOther {
-                    release.given.insert(node);
-                } else if is_done && !release.given.contains(node) {
-                    // the key belongs to a waiter that will not get a quorum, and then gives it back
-                    release.retry(node, retry_at);
-                }
-                // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
-                // until its deadline. We know when the release was sent, but not when the node has executed it.
-                let from = release.window.from;
-                if release.early.contains(node) && self.nodes.may_execute_late(node, from) {
-                    release.retry(node, release.window.until + AFTER_DEADLINE);
-                }
-            }
-            Err(CommandError::ConnectionLost) => {
-                release.reloaded.remove(node);
-                release.repeated.insert(node);
-                release.unsent.insert(node);
-            }
-            Err(CommandError::NotSent(_)) => {
-                release.unsent.insert(node);
-            }
-            Err(CommandError::Refused(error)) => match error.kind() {
-                ErrorKind::NoScript if release.reloaded.insert(node) => {
-                    release.unsent.insert(node);
-                    self.send_release(id, connected.intersection(node.into()), true);
-                }
-                ErrorKind::NoScript | ErrorKind::Transient => {
-                    release.reloaded.remove(node);
-                    release.retry(node, retry_at);
-                }
-                // the node will never execute the release, so the key stays until it expires
-                ErrorKind::Permanent if release.held.contains(node) => {
-                    self.nodes.keeps_key_until(node, release.keys_end);
-                }
-                ErrorKind::Permanent => {}
-            },
-        }
-        self.on_release_timeout(id);
-    }
-
-    /// Sends the release on its own to a node that has refused a handover.
-    pub(crate) fn resend_release(&mut self, node: NodeId, id: Id, error: &CommandError) {
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        release.pending.remove(node);
-        let kind = error.server().map(ServerError::kind);
-        // a full server can still delete a key
-        let is_full = error
-            .server()
-            .is_some_and(|error| error.message().starts_with("OOM"));
-        if release.next_owner.is_some() && kind == Some(ErrorKind::Transient) && !is_full {
-            release.retry(node, self.now + RETRY);
-            return self.settle_release(id);
-        }
-        if kind != Some(ErrorKind::NoScript) {
-            release.only_delete.insert(node);
-        }
-        release.unsent.insert(node);
-        self.send_release(id, self.nodes.connected.intersection(node.into()), true);
-    }
-
-    pub(crate) fn on_release_timeout(&mut self, id: Id) {
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        if release.retry_at <= self.now {
-            release.retry_at = Instant::NEVER;
-            release.unsent = release.unsent.union(release.retrying);
-            release.retrying = NodeSet::EMPTY;
-            self.retarget_release(id);
-            self.send_release(id, self.nodes.connected, false);
-        }
-        self.settle_release(id);
-    }
-
-    /// Reports a release when its verdict is certain, and drops it when it is complete.
-    pub(crate) fn settle_release(&mut self, id: Id) {
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        if release.gives_up() <= self.now {
-            release.unsent = NodeSet::EMPTY;
-            release.retrying = NodeSet::EMPTY;
-        }
-        let verdict = release.verdict(self.now);
-        if verdict.is_some() {
-            release.report_to = None;
-        }
-        if release.unconfirmed().is_empty() {
-            self.releases.remove(id);
-        } else {
-            let next = release.next_deadline(self.now);
-            self.releases.set_timer(id, next);
-        }
-        if let Some(released) = verdict {
-            self.emit(Event::Released(released));
-        }
-    }
-
-    /// Reports all releases as they are, because the client ends.
-    pub(crate) fn report_all_releases(&mut self) {
-        for id in self.releases.ids() {
-            if let Some(release) = self.releases.get_mut(id)
-                && let Some(report_to) = &mut release.report_to
-            {
-                report_to.report_by = self.now;
-                self.settle_release(id);
-            }
-        }
-    }
-
-    /// In a cluster, sends a release to the node that now has the slot, unless an answer to it is open. A slot moves together
-    /// with its keys.
-    pub(crate) fn retarget_release(&mut self, id: Id) {
-        let connected = self.nodes.connected;
-        let Some(release) = self.releases.get(id) else {
-            return;
-        };
-        let voters = self.group(&release.keys, connected).voters;
-        if self.topology.is_cluster()
-            && let Some(release) = self.releases.get_mut(id)
-            && release.pending.is_empty()
-        {
-            release.redirects = Redirects::NONE;
-            if release.asked != voters {
-                release.retarget(voters);
-                self.send_release(id, connected, false);
-            }
-        }
-    }
-
-    /// Handles slots of the cluster that have moved.
-    pub(crate) fn retarget_releases(&mut self) {
-        for id in self.releases.ids() {
-            self.retarget_release(id);
-        }
-    }
-
-    /// A node of a cluster has redirected a release.
-    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, (to, asking): (NodeId, bool)) {
-        let retry_at = self.now + RETRY;
-        let Some(release) = self.releases.get_mut(id) else {
-            return;
-        };
-        release.pending.remove(node);
-        if release.redirects.follow(asking) {
-            release.retarget(to.into());
-            self.send_release(id, self.nodes.connected, false);
-        } else {
-            release.retry(node, retry_at);
-        }
-        self.settle_release(id);
     }
 }
 

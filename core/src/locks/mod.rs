@@ -357,13 +357,15 @@ impl Locks {
                 return self.handle_answer(now, node, id, Answer::Acquire(Ok(acquired)));
             }
             Answer::HandOver(Err(error)) => {
-                match id.release {
+                match (id.release, error.server()) {
                     // the node has refused both parts, so it gets the release on its own, which it may accept
-                    Some(release) if error.server().is_some() => {
-                        self.cx.resend_release(node, release, &error);
+                    (Some(release), Some(error)) => {
+                        self.cx.resend_release(node, release, error);
                     }
-                    Some(release) => self.cx.on_release_answer(node, release, Err(error.clone())),
-                    None => {}
+                    (Some(release), None) => {
+                        self.cx.on_release_answer(node, release, Err(error.clone()))
+                    }
+                    (None, _) => {}
                 }
                 return self.handle_answer(now, node, id, Answer::Acquire(Err(error)));
             }
