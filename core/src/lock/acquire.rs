@@ -28,21 +28,22 @@
 //! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
 //! the clock before it sends the commands.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::context::{Context, Validity};
-use super::fairness::{FairQueue, WaiterId};
-use super::lease::{Lease, renew_at};
-use super::release::{Release, ReportTo};
-use super::round::{Contest, Round, Vote, quorum_free_at};
+use super::fairness::{FairQueue, Places, WaiterId};
+use super::history::History;
+use super::lease::Lease;
+use super::release::Release;
+use super::round::{Contest, Round, RoundAnswer, Vote, quorum_free_at};
 use super::split_vote::{self, MAX_KEPT, Step};
-use super::{Lock, Next, RetryPlan, State};
 use crate::event::{AcquireFailed, AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
-use crate::request::{Detached, Wait};
+use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
@@ -61,7 +62,135 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-impl Lock {
+/// A lock that a caller has asked for, until it is granted or fails.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Acquisition {
+    id: Id,
+    pub(crate) request: AcquireRequest,
+    requested: Instant,
+    /// `None` without fair queues.
+    pub(crate) places: Option<Places>,
+    pub(crate) state: State,
+    /// The number of rounds. Answers to earlier rounds decide nothing.
+    attempt: u32,
+    /// For a lock of several keys: the key queues that pass their messages to it.
+    pub(crate) subscriptions: Vec<Id>,
+    /// Nodes that report every release of its keys to this client.
+    pub(crate) pushed_by: NodeSet,
+    /// Boxed, because most locks are free at once and need none.
+    history: Option<Box<History>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum State {
+    /// A round is open.
+    Acquiring(Round),
+    /// Waits for the first round, or for the next one.
+    BackingOff(RetryPlan),
+    /// Another lock of this client wants or holds the key. This is the place in the queue behind it.
+    Queued(u64),
+}
+
+/// What the caller has to do after an acquisition has acted.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each lock"
+)]
+pub(crate) enum Next {
+    /// The acquisition has failed, and has reported that. The lock ends.
+    Failed,
+    /// The acquisition fails, either for this reason or for the reason that holds up the front of the queue.
+    FailQueued(Option<AcquireFailure>),
+    /// The lock was granted. This lease replaces the acquisition.
+    Granted(Lease),
+    Stay,
+    /// A round was lost for this reason. The lock must subscribe to releases before it waits.
+    Subscribe(AcquireFailure),
+}
+
+/// When the next round starts, and what can start it earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RetryPlan {
+    pub(crate) at: Instant,
+    /// Too few nodes could be reached. The round starts as soon as another node connects.
+    no_quorum: bool,
+    /// Nodes where another owner seems to have the key.
+    held_on: NodeSet,
+    /// A node has named this waiter as the next one in its queue.
+    our_turn: bool,
+}
+
+impl RetryPlan {
+    /// A plan to start the next round at this time, even if a node connects earlier.
+    pub(crate) const fn at(at: Instant) -> Self {
+        Self {
+            at,
+            no_quorum: false,
+            held_on: NodeSet::EMPTY,
+            our_turn: false,
+        }
+    }
+}
+
+impl Acquisition {
+    pub(crate) fn new(id: Id, request: AcquireRequest, cx: &Context) -> Self {
+        let history = request.adopts.map(|detached| {
+            Box::new(History {
+                highest_counter: detached.token.map(FencingToken::get),
+                ..History::NONE
+            })
+        });
+        Self {
+            id,
+            places: request.place(&cx.config).map(Places::lasting),
+            request,
+            requested: cx.now,
+            state: State::BackingOff(RetryPlan::at(cx.now)),
+            attempt: 0,
+            subscriptions: Vec::new(),
+            pushed_by: NodeSet::EMPTY,
+            history,
+        }
+    }
+
+    /// What earlier rounds have shown; empty if no round was lost.
+    pub(crate) fn history(&self) -> &History {
+        const NONE: &History = &History::NONE;
+        self.history.as_deref().unwrap_or(NONE)
+    }
+
+    pub(crate) fn history_mut(&mut self) -> &mut History {
+        self.history.get_or_insert_with(|| Box::new(History::NONE))
+    }
+
+    /// The name of this lock in the fair queues, if it has asked for a place.
+    fn waiter(&self) -> Option<WaiterId> {
+        self.places?.queue.waiter
+    }
+
+    /// When the acquisition has to act if no answer comes.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        let own = match &self.state {
+            State::Acquiring(Round { ends, contest, .. }) => {
+                contest.patience_ends.min(contest.ask_again_at).min(*ends)
+            }
+            State::BackingOff(plan) => plan.at,
+            State::Queued(_) => Instant::NEVER,
+        };
+        own.min(self.request.wait.deadline())
+    }
+
+    pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
+        let is_late = self.request.wait.deadline() <= cx.now;
+        match &self.state {
+            State::Acquiring(_) => self.on_round_timeout(cx, is_late),
+            State::BackingOff(_) if is_late => self.fail_between_rounds(cx, None),
+            State::BackingOff(_) => self.start_round(cx),
+            State::Queued(_) => Next::FailQueued(None),
+        }
+    }
+
     /// Asks every node that can vote, all at the same time.
     pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
         if self.request.adopts.is_some() {
@@ -192,7 +321,7 @@ impl Lock {
         };
         let needs_script = self.request.keys.are_several()
             || self.request.adopts.is_some()
-            || self.place.is_some();
+            || self.places.is_some();
         if !is_first || needs_script {
             return NodeSet::EMPTY;
         }
@@ -213,46 +342,17 @@ impl Lock {
         to
     }
 
-    /// A node has answered `SET`: whether the lock was free.
-    pub(crate) fn on_set_answer(
+    /// Counts the vote of a node. If `SET` or `ZADD` has not succeeded, asks the node by script instead.
+    pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context,
         (node, attempt): (NodeId, u32),
-        answer: Result<bool, CommandError>,
+        answer: RoundAnswer,
     ) -> Next {
-        if let State::Held(lease) = &mut self.state
-            && lease.won_in == attempt
-            && answer == Ok(false)
-        {
-            lease.may_hold.remove(node);
-            lease.missing.insert(node);
-            return Next::Stay;
-        }
-        self.on_plain_answer(cx, (node, attempt), answer)
-    }
-
-    /// A node has answered `ZADD`: whether our token is the highest one.
-    pub(crate) fn on_count_answer(
-        &mut self,
-        cx: &mut Context,
-        (node, attempt): (NodeId, u32),
-        answer: Result<bool, CommandError>,
-    ) -> Next {
-        // another owner has the lock there, as the answer to `SET` has shown
-        let is_without = matches!(&self.state, State::Held(lease) if lease.missing.contains(node));
-        if is_without {
-            return Next::Stay;
-        }
-        self.on_plain_answer(cx, (node, attempt), answer)
-    }
-
-    /// Counts the vote of a node if its command has succeeded. Otherwise asks the node by script.
-    fn on_plain_answer(
-        &mut self,
-        cx: &mut Context,
-        (node, attempt): (NodeId, u32),
-        answer: Result<bool, CommandError>,
-    ) -> Next {
+        let answer = match answer {
+            RoundAnswer::Count(answer) | RoundAnswer::Set(answer) => answer,
+            RoundAnswer::Script(answer) => return self.on_vote(cx, (node, attempt), answer),
+        };
         let has_failed = matches!(answer, Ok(false) | Err(CommandError::Refused(_)));
         if let State::Acquiring(round) = &mut self.state
             && self.attempt == attempt
@@ -267,31 +367,27 @@ impl Lock {
             }
         }
         let answer = answer.map(|_| AcquireReply::Granted);
-        self.on_acquire_answer(cx, (node, attempt), answer)
+        self.on_vote(cx, (node, attempt), answer)
     }
 
     /// The place that an acquire asks for in the fair queues, if there are any. A single try gets no place, and neither does a
     /// waiter as long as the servers' time is unknown.
     fn take_place(&mut self, cx: &mut Context, on: NodeSet) -> Option<FairQueue> {
-        let place = self.place?;
+        let places = self.places.as_mut()?;
         if self.request.wait != Wait::Try {
-            let waited = cx.now.duration_since(self.requested).as_micros();
-            let history = self.history_mut();
-            if history.waiter.is_none()
+            if places.queue.waiter.is_none()
                 && let Some(server_us) = cx.nodes.server_us(cx.now)
             {
+                let waited = cx.now.duration_since(self.requested).as_micros();
                 let since = server_us.saturating_sub(u64::try_from(waited).unwrap_or(u64::MAX));
-                history.waiter = Some(WaiterId::new(since, cx.next_owner()));
+                places.queue.waiter = Some(WaiterId::new(since, cx.next_owner()));
             }
-            history.placed_on = history.placed_on.union(on);
+            places.nodes = places.nodes.union(on);
         }
-        Some(FairQueue {
-            waiter: self.history().waiter,
-            place,
-        })
+        Some(places.queue)
     }
 
-    pub(crate) fn on_acquire_answer(
+    fn on_vote(
         &mut self,
         cx: &mut Context,
         (node, attempt): (NodeId, u32),
@@ -314,32 +410,6 @@ impl Lock {
                 }
                 self.decide(cx)
             }
-            State::Held(lease) if lease.won_in == attempt => {
-                match answer {
-                    // the node may have set the key as late as now, so the key may last for a whole lease from now
-                    Ok(AcquireReply::Granted | AcquireReply::TooFewReplicas { .. }) => {
-                        lease.confirmed.insert(node);
-                        lease.keys_last(cx.keys_end(lease.ttl));
-                    }
-                    Err(CommandError::ConnectionLost) => lease.keys_last(cx.keys_end(lease.ttl)),
-                    // `SET` may have taken the lock before the script was refused
-                    Ok(
-                        AcquireReply::DeadlinePassed
-                        | AcquireReply::NotArmed
-                        | AcquireReply::TokenTooHigh
-                        | AcquireReply::TokenTooLow(_),
-                    )
-                    | Err(CommandError::NotSent(_))
-                        if lease.asked_again.contains(node) => {}
-                    Ok(_) | Err(CommandError::NotSent(_)) => {
-                        lease.may_hold.remove(node);
-                        lease.missing.insert(node);
-                    }
-                    // the next renewal repairs the node
-                    Err(CommandError::Refused(_)) => {}
-                }
-                Next::Stay
-            }
             State::BackingOff(_) if is_current => {
                 let refuses = matches!(
                     answer,
@@ -352,11 +422,7 @@ impl Lock {
                 self.on_late_refusal(cx, node)
             }
             // an earlier round: its release comes after this acquire
-            State::Acquiring(_)
-            | State::BackingOff(_)
-            | State::Held(_)
-            | State::Lost(_)
-            | State::Queued(_) => Next::Stay,
+            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
 
@@ -427,7 +493,7 @@ impl Lock {
         };
         // fair queues decide which client goes on, and a lock is adopted in a single round
         let may_keep =
-            round.contest.kept < MAX_KEPT && self.place.is_none() && self.request.adopts.is_none();
+            round.contest.kept < MAX_KEPT && self.places.is_none() && self.request.adopts.is_none();
         match split_vote::next_step(round, cx.nodes.late) {
             Step::CountVotes => {}
             Step::KeepVotes if may_keep => {
@@ -491,39 +557,7 @@ impl Lock {
         Next::Stay
     }
 
-    fn hold(&mut self, cx: &mut Context, round: &Round, validity: Validity) -> Next {
-        let ttl = self.request.ttl;
-        // the first renewal gives the key to nodes that have refused it, in case another one fails
-        let repair_at = if round.refused.is_empty() {
-            Instant::NEVER
-        } else {
-            cx.now + cx.config.timing.retry.longest
-        };
-        self.state = State::Held(Lease {
-            owner: round.owner,
-            window: round.window(),
-            won_in: self.attempt,
-            valid_until: validity.until,
-            lost_at: validity.lost_at,
-            ttl,
-            may_hold: round.may_hold(),
-            missing: round.group.voters.difference(round.may_hold()),
-            confirmed: round.granted,
-            asked_again: round.asked_again,
-            needed: round.group.needed,
-            keys_end: cx.keys_end(ttl),
-            renew_at: if self.request.auto_extend {
-                renew_at(self.id, round.started, ttl).min(repair_at)
-            } else {
-                Instant::NEVER
-            },
-            renewal: None,
-            renewing: NodeSet::EMPTY,
-            renew_again: false,
-            reloaded: NodeSet::EMPTY,
-            failures: 0,
-            repaired: NodeSet::EMPTY,
-        });
+    fn hold(&self, cx: &mut Context, round: &Round, validity: Validity) -> Next {
         cx.emit(Event::Acquired(Acquired {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -534,7 +568,9 @@ impl Lock {
             rounds: self.attempt,
             waited: cx.now.duration_since(self.requested),
         }));
-        Next::Granted
+        let mut lease = Lease::new(cx, (self.id, self.attempt), &self.request, round, validity);
+        lease.places = self.places.map(Box::new);
+        Next::Granted(lease)
     }
 
     /// Releases what the round may have taken. Then starts the next round, or fails.
@@ -588,7 +624,7 @@ impl Lock {
             || round.may_hold().is_empty()
     }
 
-    pub(super) fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {
+    fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
         };
@@ -656,9 +692,9 @@ impl Lock {
         let keys = self.request.keys.clone();
         let mut release = Release::new(keys, round.owner, asked, round.group.needed, ends);
         release.held = round.granted;
-        release.queue = self.place.map(|place| FairQueue {
+        release.queue = self.places.map(|it| FairQueue {
             waiter: None,
-            place,
+            ..it.queue
         });
         // so another client can still adopt the lock, but not for longer than its lease would have lasted
         let until = self.requested + self.request.ttl.as_duration();
@@ -667,55 +703,16 @@ impl Lock {
         Some(release)
     }
 
-    /// The release of everything that this lock has taken or may still take. `report_by` is the time until which the caller waits
-    /// for the verdict, if it does.
-    pub(crate) fn end(&mut self, cx: &Context, report_by: Option<Instant>) -> Option<Release> {
-        let (lease, had_lost) = match self.state {
-            State::Acquiring(round) => return self.release_of(cx, &round),
-            State::BackingOff(_) | State::Queued(_) => return None,
-            State::Held(lease) => (lease, false),
-            State::Lost(lease) => (lease, true),
-        };
-        let ends = (lease.keys_end, lease.window);
-        let keys = self.request.keys.clone();
-        let mut release = Release::new(keys, lease.owner, lease.may_hold, lease.needed, ends);
-        release.held = lease.confirmed;
-        release.report_to = report_by.map(|report_by| ReportTo {
-            lock: LockId(self.id),
-            user_data: self.request.user_data,
-            had_lost,
-            report_by,
-        });
-        // this release also takes the waiter out of its queues
-        let waiter = self.history().waiter;
-        release.queue = self.place.map(|place| FairQueue { waiter, place });
-        if let Some(history) = &mut self.history {
-            history.placed_on = history.placed_on.difference(lease.may_hold);
+    /// The release of what the open round has taken or may still take.
+    pub(crate) fn cancel(&self, cx: &Context) -> Option<Release> {
+        match &self.state {
+            State::Acquiring(round) => self.release_of(cx, round),
+            State::BackingOff(_) | State::Queued(_) => None,
         }
-        Some(release)
-    }
-
-    /// The release that takes this waiter out of the fair queues, if it may have a place there. Nodes without a connection are
-    /// left out: the place ends before they are connected.
-    pub(crate) fn leave_queues(&self, cx: &Context) -> Option<Release> {
-        let history = self.history.as_ref()?;
-        let nodes = history.placed_on.intersection(cx.nodes.connected);
-        let waiter = history.waiter.filter(|_| !nodes.is_empty())?;
-        let keys = self.request.keys.clone();
-        Some(Release::of_waiter(
-            keys,
-            (waiter, self.place?),
-            nodes,
-            cx.now,
-        ))
     }
 
     /// Fails between two rounds, for the given reason or for that of the last round.
-    pub(crate) fn fail_between_rounds(
-        &mut self,
-        cx: &mut Context,
-        reason: Option<AcquireFailure>,
-    ) -> Next {
+    fn fail_between_rounds(&mut self, cx: &mut Context, reason: Option<AcquireFailure>) -> Next {
         let Some(last) = self.history().last_round else {
             return Next::FailQueued(reason);
         };
@@ -733,7 +730,6 @@ impl Lock {
             }
             State::BackingOff(_) => self.fail_between_rounds(cx, Some(reason)),
             State::Queued(_) => Next::FailQueued(Some(reason)),
-            State::Held(_) | State::Lost(_) => Next::Stay,
         }
     }
 
@@ -788,7 +784,7 @@ impl Lock {
         without.filter_map(problem).collect()
     }
 
-    /// What holds up the locks behind this one: it has the key, or can't get it for this reason.
+    /// Why this lock can't get the key. That also holds up the locks behind it.
     pub(crate) fn obstacles(
         &self,
         cx: &Context,
@@ -796,12 +792,6 @@ impl Lock {
         let round = match &self.state {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
-            State::Held(lease) | State::Lost(lease) => {
-                let free_in = Some(lease.keys_end.duration_since(cx.now));
-                let held = |node| (node, Problem::Held(free_in));
-                let problems = lease.confirmed.iter().map(held).collect();
-                return (Some(AcquireFailure::Contended { free_in }), problems);
-            }
         };
         match round {
             Some(round) => (Some(self.failure(cx, &round)), self.problems(cx, &round)),
@@ -816,7 +806,7 @@ impl Lock {
         };
         let held_on = round.held_on();
         let mut at = cx.now + self.pause(cx, held_on, reason);
-        let our_turn = self.history().waiter.is_some() && !round.freed.is_empty();
+        let our_turn = self.waiter().is_some() && !round.freed.is_empty();
         if our_turn {
             at = at.min(soon(cx));
         }
@@ -846,8 +836,8 @@ impl Lock {
             until_free.min(growing)
         };
         // a waiter renews its places in the queues by asking again
-        match self.place.filter(|_| self.history().waiter.is_some()) {
-            Some(place) => pause.min(cx.random.jitter(place / 2)),
+        match self.places.filter(|it| it.queue.waiter.is_some()) {
+            Some(places) => pause.min(cx.random.jitter(places.queue.place / 2)),
             None => pause,
         }
     }
@@ -884,10 +874,9 @@ impl Lock {
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
         if let Some(history) = &mut self.history {
             history.former_owner.forget(node);
-            let waiter = history.waiter;
-            if waiter.is_some_and(|waiter| !waiter.is_named_by(message)) {
-                return Next::Stay;
-            }
+        }
+        if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
+            return Next::Stay;
         }
         match &mut self.state {
             // a message that arrives before the answer of the node is older than that answer
@@ -911,14 +900,14 @@ impl Lock {
                     return self.wake(cx);
                 }
             }
-            State::Acquiring(_) | State::Held(_) | State::Lost(_) | State::Queued(_) => {}
+            State::Acquiring(_) | State::Queued(_) => {}
         }
         Next::Stay
     }
 
     /// Starts the next round now or soon: perhaps this was the last node that was missing.
     fn wake(&mut self, cx: &mut Context) -> Next {
-        let is_fair = self.history().waiter.is_some();
+        let is_fair = self.waiter().is_some();
         let State::BackingOff(plan) = &mut self.state else {
             return Next::Stay;
         };
@@ -1022,13 +1011,8 @@ impl Lock {
                 plan.at = cx.now;
                 Next::Stay
             }
-            State::Held(_) => {
-                self.on_voter_back(cx, node);
-                Next::Stay
-            }
-            State::Acquiring(_) | State::BackingOff(_) | State::Lost(_) | State::Queued(_) => {
-                Next::Stay
-            }
+
+            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
 
@@ -1047,11 +1031,7 @@ impl Lock {
                     plan.at = cx.now;
                 }
             }
-            State::Acquiring(_)
-            | State::BackingOff(_)
-            | State::Held(_)
-            | State::Lost(_)
-            | State::Queued(_) => {}
+            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => {}
         }
         Next::Stay
     }

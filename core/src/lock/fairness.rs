@@ -13,6 +13,7 @@ use core::time::Duration;
 use bytes::BytesMut;
 use quorlock_resp::encode;
 
+use crate::nodes::id::NodeSet;
 use crate::owner::Owner;
 
 /// The order in which waiters of several clients get a lock. All clients must use the same order, because clients without a queue
@@ -69,6 +70,27 @@ impl FairQueue {
         match self.waiter {
             Some(waiter) => encode::bulk(out, &waiter.text()),
             None => encode::bulk(out, b""),
+        }
+    }
+}
+
+/// The places of one lock in the fair queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Places {
+    pub(crate) queue: FairQueue,
+    /// Nodes that may have a place for the waiter.
+    pub(crate) nodes: NodeSet,
+}
+
+impl Places {
+    /// No places yet. Each one will last for this long.
+    pub(crate) const fn lasting(place: Duration) -> Self {
+        Self {
+            queue: FairQueue {
+                waiter: None,
+                place,
+            },
+            nodes: NodeSet::EMPTY,
         }
     }
 }

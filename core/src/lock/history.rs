@@ -2,10 +2,8 @@
 
 use super::contention::Contention;
 use super::deleted_key::FormerOwner;
-use super::fairness::WaiterId;
 use super::refusals::Refusals;
 use super::round::Round;
-use crate::nodes::id::NodeSet;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,10 +17,6 @@ pub(crate) struct History {
     pub(super) highest_counter: Option<u64>,
     /// How many rounds in a row were lost only because the token was too low.
     pub(super) tokens_too_low: u32,
-    /// The name of this lock in the fair queues.
-    pub(super) waiter: Option<WaiterId>,
-    /// Nodes that may have a place for it in their queues.
-    pub(super) placed_on: NodeSet,
 }
 
 impl History {
@@ -33,7 +27,5 @@ impl History {
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         tokens_too_low: 0,
-        waiter: None,
-        placed_on: NodeSet::EMPTY,
     };
 }

@@ -1,102 +1,107 @@
 //! How a held lock is kept: renews the lease, repairs nodes that have lost the key, notices a loss.
 
+use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::context::Context;
-use super::round::AcquireWindow;
-use super::{Lock, Next, State};
+use super::context::{Context, Validity};
+use super::fairness::Places;
+use super::release::{Release, ReportTo};
+use super::round::{AcquireWindow, Round, RoundAnswer};
 use crate::cluster::redirect::Redirects;
-use crate::event::{Event, ExtendFailed, Extended, LockId, Lost, LostCause};
+use crate::event::{AcquireFailure, Event, ExtendFailed, Extended, LockId, Lost, LostCause};
+use crate::keys::Keys;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::problem::Problem;
 use crate::owner::Owner;
 use crate::quorum::{Decision, Group};
+use crate::request::AcquireRequest;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
 use crate::wire::command::{Claim, Command, Request};
 use crate::wire::reply::{AcquireReply, CommandError, ExtendReply};
 
-/// The lease of a lock that was granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// A lock that was granted, until its caller releases it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lease {
-    pub(crate) owner: Owner,
+    id: Id,
+    pub(crate) keys: Keys,
+    user_data: u64,
+    auto_extend: bool,
+    /// The length that the caller has last asked for.
+    wanted: Ttl,
+    /// False after the caller was told that the lock is lost.
+    pub(crate) is_held: bool,
+    /// The number of rounds and renewals. Answers to earlier attempts decide nothing.
+    attempt: u32,
+    /// `None` without fair queues.
+    pub(crate) places: Option<Box<Places>>,
+    owner: Owner,
     /// When a node may still execute the acquire.
-    pub(crate) window: AcquireWindow,
+    window: AcquireWindow,
     /// The attempt that has won. Late answers to it still show which nodes have the key.
-    pub(crate) won_in: u32,
-    pub(crate) valid_until: Instant,
+    won_in: u32,
+    valid_until: Instant,
     /// When the holder is told that the lock is lost, shortly before the end of validity.
-    pub(crate) lost_at: Instant,
+    lost_at: Instant,
     /// The length that the client last asked the nodes for.
-    pub(crate) ttl: Ttl,
+    ttl: Ttl,
     /// Nodes that may have our key.
-    pub(crate) may_hold: NodeSet,
+    may_hold: NodeSet,
     /// Nodes that certainly do not have our key, because they were never asked or have said so.
-    pub(crate) missing: NodeSet,
+    missing: NodeSet,
     /// Nodes that have confirmed that they have our key.
-    pub(crate) confirmed: NodeSet,
+    confirmed: NodeSet,
     /// Nodes that were asked by script after a plain command had failed. They may have taken the lock the first time.
-    pub(crate) asked_again: NodeSet,
+    asked_again: NodeSet,
     /// The votes that make a quorum.
-    pub(crate) needed: usize,
+    needed: usize,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
-    pub(crate) keys_end: Instant,
+    keys_end: Instant,
     /// When the next renewal starts, or `NEVER`.
-    pub(crate) renew_at: Instant,
-    /// The last renewal, open or decided.
-    pub(crate) renewal: Option<Renewal>,
+    renew_at: Instant,
+    /// The last renewal, unless all nodes have confirmed it. Boxed, because most of the time there is none.
+    renewal: Option<Box<Renewal>>,
     /// Nodes that have not answered the last renewal yet.
-    pub(crate) renewing: NodeSet,
+    renewing: NodeSet,
     /// Another renewal was requested while one was open.
-    pub(crate) renew_again: bool,
+    renew_again: bool,
     /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
-    pub(crate) reloaded: NodeSet,
+    reloaded: NodeSet,
     /// How many renewals have failed in a row.
-    pub(crate) failures: u32,
+    failures: u32,
     /// Nodes that got the key back since the last renewal.
-    pub(crate) repaired: NodeSet,
-}
-
-impl Lease {
-    /// Extends the time until which nodes may have our key.
-    pub(crate) fn keys_last(&mut self, until: Instant) {
-        self.keys_end = self.keys_end.max(until);
-    }
-
-    /// The renewal, if its vote is open.
-    pub(crate) fn open_renewal(&mut self) -> Option<&mut Renewal> {
-        let is_open = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
-        self.renewal.as_mut().filter(is_open)
-    }
+    repaired: NodeSet,
 }
 
 /// The votes of one renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Renewal {
+struct Renewal {
     /// The nodes that vote, and how many of them must renew the lease.
-    pub(crate) group: Group,
+    group: Group,
     /// Redirects between the nodes of a cluster.
-    pub(crate) redirects: Redirects,
+    redirects: Redirects,
     /// The start of the new validity.
-    pub(crate) started: Instant,
-    pub(crate) ttl: Ttl,
+    started: Instant,
+    ttl: Ttl,
     /// Once this is decided, later answers only show which nodes need a repair.
-    pub(crate) outcome: Decision,
-    pub(crate) renewed: NodeSet,
+    outcome: Decision,
+    renewed: NodeSet,
     /// Nodes that do not have the key any more.
-    pub(crate) missing: NodeSet,
+    missing: NodeSet,
     /// Nodes where another owner has the key.
-    pub(crate) held_by_other: NodeSet,
+    held_by_other: NodeSet,
     /// Nodes without a connection, or whose answer was an error or got lost.
-    pub(crate) failed: NodeSet,
+    failed: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    pub(crate) reloaded: NodeSet,
+    reloaded: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
-    pub(crate) asked_later: NodeSet,
+    asked_later: NodeSet,
 }
 
 /// What a node answers to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RenewalVote {
+enum RenewalVote {
     Failed,
     HeldByOther,
     Missing,
@@ -105,7 +110,7 @@ pub(crate) enum RenewalVote {
 
 impl Renewal {
     /// A renewal that asks the `connected` nodes of `group`. The other nodes count as failed.
-    pub(crate) const fn new(started: Instant, ttl: Ttl, group: Group, connected: NodeSet) -> Self {
+    const fn new(started: Instant, ttl: Ttl, group: Group, connected: NodeSet) -> Self {
         Self {
             group,
             redirects: Redirects::NONE,
@@ -123,7 +128,7 @@ impl Renewal {
 
     /// Opens the vote again. Returns the nodes to ask: those that have failed, and those that are not `renewing` any more and so
     /// can be asked now. All of them are `connected`.
-    pub(crate) const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
+    const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
         let free = self.asked_later.difference(renewing);
         let again = self.failed.union(free).intersection(connected);
         self.failed = self.failed.difference(again);
@@ -133,14 +138,14 @@ impl Renewal {
     }
 
     /// Lets only this node vote from now on. Returns it if it is `connected` and must be asked.
-    pub(crate) fn retarget(&mut self, node: NodeId, connected: NodeSet) -> NodeSet {
+    fn retarget(&mut self, node: NodeId, connected: NodeSet) -> NodeSet {
         self.group.voters = node.into();
         self.failed = self.group.voters.difference(connected);
         self.group.voters.intersection(connected)
     }
 
     /// Counts a vote. Only the first vote of each node in the group counts.
-    pub(crate) const fn count(&mut self, node: NodeId, vote: RenewalVote) {
+    const fn count(&mut self, node: NodeId, vote: RenewalVote) {
         let answered = self.renewed.union(self.failed).union(self.without());
         if answered.contains(node) || !self.group.voters.contains(node) {
             return;
@@ -153,7 +158,7 @@ impl Renewal {
         };
     }
 
-    pub(crate) const fn decision(&self) -> Decision {
+    const fn decision(&self) -> Decision {
         let without = self.without().union(self.failed);
         self.group.decide(self.renewed, without)
     }
@@ -164,77 +169,217 @@ impl Renewal {
     }
 }
 
-impl Lock {
+impl Lease {
+    /// The lease that `round` has won. That was attempt number `won_in` of the lock `id`.
+    pub(super) fn new(
+        cx: &Context,
+        (id, won_in): (Id, u32),
+        request: &AcquireRequest,
+        round: &Round,
+        validity: Validity,
+    ) -> Self {
+        let ttl = request.ttl;
+        let renew_at = if !request.auto_extend {
+            Instant::NEVER
+        } else if round.refused.is_empty() {
+            renew_at(id, round.started, ttl)
+        } else {
+            // the first renewal gives the key to nodes that have refused it, in case another one fails
+            renew_at(id, round.started, ttl).min(cx.now + cx.config.timing.retry.longest)
+        };
+        Self {
+            id,
+            keys: request.keys.clone(),
+            user_data: request.user_data,
+            auto_extend: request.auto_extend,
+            wanted: ttl,
+            is_held: true,
+            attempt: won_in,
+            places: None,
+            owner: round.owner,
+            window: round.window(),
+            won_in,
+            valid_until: validity.until,
+            lost_at: validity.lost_at,
+            ttl,
+            may_hold: round.may_hold(),
+            missing: round.group.voters.difference(round.may_hold()),
+            confirmed: round.granted,
+            asked_again: round.asked_again,
+            needed: round.group.needed,
+            keys_end: cx.keys_end(ttl),
+            renew_at,
+            renewal: None,
+            renewing: NodeSet::EMPTY,
+            renew_again: false,
+            reloaded: NodeSet::EMPTY,
+            failures: 0,
+            repaired: NodeSet::EMPTY,
+        }
+    }
+
+    /// When the lease must be renewed or reported as lost.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        if self.is_held {
+            self.lost_at.min(self.renew_at)
+        } else {
+            Instant::NEVER
+        }
+    }
+
+    /// A node has answered an acquire after the lock was granted. That still shows whether the node has our key.
+    pub(crate) fn on_late_answer(
+        &mut self,
+        cx: &Context,
+        (node, attempt): (NodeId, u32),
+        answer: RoundAnswer,
+    ) {
+        if attempt != self.won_in {
+            // the release of that round comes after its acquire
+            return;
+        }
+        let answer = match answer {
+            RoundAnswer::Script(answer) => answer,
+            RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
+            // another owner has the lock there, as the answer to `SET` has shown
+            RoundAnswer::Count(_) if self.missing.contains(node) => return,
+            RoundAnswer::Count(answer) | RoundAnswer::Set(answer) => {
+                answer.map(|_| AcquireReply::Granted)
+            }
+        };
+        match answer {
+            // the node may have set the key as late as now, so the key may last for a whole lease from now
+            Ok(AcquireReply::Granted | AcquireReply::TooFewReplicas { .. }) => {
+                self.confirmed.insert(node);
+                self.keys_last(cx.keys_end(self.ttl));
+            }
+            Err(CommandError::ConnectionLost) => self.keys_last(cx.keys_end(self.ttl)),
+            // `SET` may have taken the lock before the script was refused
+            Ok(
+                AcquireReply::DeadlinePassed
+                | AcquireReply::NotArmed
+                | AcquireReply::TokenTooHigh
+                | AcquireReply::TokenTooLow(_),
+            )
+            | Err(CommandError::NotSent(_))
+                if self.asked_again.contains(node) => {}
+            Ok(_) | Err(CommandError::NotSent(_)) => {
+                self.may_hold.remove(node);
+                self.missing.insert(node);
+            }
+            // the next renewal repairs the node
+            Err(CommandError::Refused(_)) => {}
+        }
+    }
+
+    /// The release of the lock. `report_by` is the time until which the caller waits for the verdict, if it does.
+    pub(crate) fn release(&mut self, report_by: Option<Instant>) -> Release {
+        let ends = (self.keys_end, self.window);
+        let mut release = Release::new(
+            self.keys.clone(),
+            self.owner,
+            self.may_hold,
+            self.needed,
+            ends,
+        );
+        release.held = self.confirmed;
+        release.report_to = report_by.map(|report_by| ReportTo {
+            lock: LockId(self.id),
+            user_data: self.user_data,
+            had_lost: !self.is_held,
+            report_by,
+        });
+        if let Some(places) = &mut self.places {
+            // this release also takes the waiter out of its queues
+            release.queue = Some(places.queue);
+            places.nodes = places.nodes.difference(self.may_hold);
+        }
+        release
+    }
+
+    /// Why the locks behind this one can't get the key.
+    pub(crate) fn obstacles(
+        &self,
+        now: Instant,
+    ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {
+        let free_in = Some(self.keys_end.duration_since(now));
+        let held = |node| (node, Problem::Held(free_in));
+        let problems = self.confirmed.iter().map(held).collect();
+        (Some(AcquireFailure::Contended { free_in }), problems)
+    }
+
+    /// Extends the time until which nodes may have our key.
+    fn keys_last(&mut self, until: Instant) {
+        self.keys_end = self.keys_end.max(until);
+    }
+
+    /// The renewal, if its vote is open.
+    fn open_renewal(&mut self) -> Option<&mut Renewal> {
+        let is_open = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
+        self.renewal.as_deref_mut().filter(is_open)
+    }
+
     /// Asks every connected node to renew the lease, including slow ones, whose answer may still be in time. If the renewal
     /// fails, the present validity stays.
-    pub(crate) fn renew(&mut self, cx: &mut Context) -> Next {
-        let (keys, ttl) = (&self.request.keys, self.request.ttl);
+    pub(crate) fn renew(&mut self, cx: &mut Context) {
+        let ttl = self.wanted;
         let connected = cx.nodes.connected;
-        let group = cx.group(keys, connected);
-        let State::Held(lease) = &mut self.state else {
-            return Next::Stay;
-        };
+        let group = cx.group(&self.keys, connected);
         self.attempt += 1;
         cx.renewals.forget(self.id.index());
         // no node shortens the lease, so it lasts at least for what is left
-        let left = Ttl::nearest(lease.keys_end.duration_since(cx.now));
-        lease.ttl = left.min(lease.ttl).max(ttl);
+        let left = Ttl::nearest(self.keys_end.duration_since(cx.now));
+        self.ttl = left.min(self.ttl).max(ttl);
         // a node gets one renewal at a time, so that they don't pile up on a slow one
         let to = group.voters.intersection(connected);
         let mut renewal = Renewal::new(cx.now, ttl, group, connected);
-        renewal.asked_later = to.intersection(lease.renewing);
+        renewal.asked_later = to.intersection(self.renewing);
         if cx.topology.is_cluster() {
             // a slot may come back to a node, and brings the key along
-            lease.missing = NodeSet::EMPTY;
+            self.missing = NodeSet::EMPTY;
         }
-        lease.renew_again &= lease.open_renewal().is_some();
-        lease.renewal = Some(renewal);
-        lease.renew_at = Instant::NEVER;
+        self.renew_again &= self.open_renewal().is_some();
+        self.renewal = Some(Box::new(renewal));
+        self.renew_at = Instant::NEVER;
         self.ask_to_renew(cx, to.difference(renewal.asked_later), false);
-        self.settle_renewal(cx)
+        self.settle_renewal(cx);
     }
 
     /// Waits, because the nodes of this group have no room for another renewal. When one of them answers, the most urgent lock
     /// goes on.
-    pub(crate) fn wait_to_renew(&mut self, cx: &mut Context, group: Group) -> Next {
-        if let State::Held(lease) = &mut self.state {
-            lease.renew_at = Instant::NEVER;
-            cx.renewals.wait(self.id.index(), group, lease.lost_at);
-        }
-        Next::Stay
+    pub(crate) fn wait_to_renew(&mut self, cx: &mut Context, group: Group) {
+        self.renew_at = Instant::NEVER;
+        cx.renewals.wait(self.id.index(), group, self.lost_at);
     }
 
     /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of
     /// the others still count.
-    pub(crate) fn renew_or_retry(&mut self, cx: &mut Context) -> Next {
-        let ttl = self.request.ttl;
+    pub(crate) fn renew_or_retry(&mut self, cx: &mut Context) {
+        let ttl = self.wanted;
         let connected = cx.nodes.connected;
-        let group = cx.group(&self.request.keys, connected);
-        if let State::Held(lease) = &mut self.state
-            && let Some(renewal) = &mut lease.renewal
+        let group = cx.group(&self.keys, connected);
+        if let Some(renewal) = &mut self.renewal
             && renewal.outcome != Decision::Won
             && (renewal.ttl, renewal.group) == (ttl, group)
             && (renewal.outcome == Decision::Pending
                 || cx.now < renewal.started + ttl.as_duration() / 4)
         {
-            let to = renewal.retry(connected, lease.renewing);
-            lease.renew_at = Instant::NEVER;
+            let to = renewal.retry(connected, self.renewing);
+            self.renew_at = Instant::NEVER;
             self.ask_to_renew(cx, to, false);
-            self.settle_renewal(cx)
+            self.settle_renewal(cx);
         } else {
-            self.renew(cx)
+            self.renew(cx);
         }
     }
 
     /// Sends the present renewal to these nodes.
     fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, full_text: bool) {
-        if let State::Held(lease) = &mut self.state {
-            lease.renewing = lease.renewing.union(to);
-            lease.keys_last(cx.keys_end(lease.ttl));
-            cx.renewals.sent(to);
-            let (owner, ttl) = (lease.owner, lease.ttl);
-            self.send(cx, Request::Extend { owner, ttl }, to, full_text);
-        }
+        self.renewing = self.renewing.union(to);
+        self.keys_last(cx.keys_end(self.ttl));
+        cx.renewals.sent(to);
+        let (owner, ttl) = (self.owner, self.ttl);
+        self.send(cx, Request::Extend { owner, ttl }, to, full_text);
     }
 
     pub(crate) fn on_renewal_answer(
@@ -242,18 +387,15 @@ impl Lock {
         cx: &mut Context,
         (node, attempt): (NodeId, u32),
         answer: &Result<ExtendReply, CommandError>,
-    ) -> Next {
-        let State::Held(lease) = &mut self.state else {
-            return Next::Stay;
-        };
+    ) {
         // an answer after the end of validity changes nothing
-        if lease.lost_at <= cx.now {
+        if self.lost_at <= cx.now {
             return self.lose(cx, LostCause::Expired);
         }
-        lease.renewing.remove(node);
+        self.renewing.remove(node);
         if self.attempt != attempt {
-            lease.keys_last(cx.keys_end(lease.ttl));
-            if let Some(renewal) = lease.open_renewal()
+            self.keys_last(cx.keys_end(self.ttl));
+            if let Some(renewal) = self.open_renewal()
                 && renewal.asked_later.remove(node)
             {
                 if !cx.nodes.connected.contains(node) {
@@ -262,14 +404,14 @@ impl Lock {
                 }
                 self.ask_to_renew(cx, node.into(), false);
             }
-            return Next::Stay;
+            return;
         }
-        let Some(renewal) = &mut lease.renewal else {
-            return Next::Stay;
+        let Some(renewal) = &mut self.renewal else {
+            return;
         };
         if answer.as_ref().is_err_and(CommandError::wants_script) && renewal.reloaded.insert(node) {
             self.ask_to_renew(cx, node.into(), true);
-            return Next::Stay;
+            return;
         }
         let vote = match answer {
             Ok(ExtendReply::Extended) => RenewalVote::Renewed,
@@ -280,12 +422,12 @@ impl Lock {
         match answer {
             // also with too few replicas: the lease is renewed as long as this node is alive
             Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
-                lease.may_hold.insert(node);
-                lease.missing.remove(node);
-                lease.confirmed.insert(node);
+                self.may_hold.insert(node);
+                self.missing.remove(node);
+                self.confirmed.insert(node);
             }
             Ok(ExtendReply::HeldByOther(_) | ExtendReply::Missing) => {
-                lease.missing.insert(node);
+                self.missing.insert(node);
             }
             Err(_) => {}
         }
@@ -293,35 +435,28 @@ impl Lock {
         let is_late = renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         let keys_end = cx.keys_end(renewal.ttl);
-        lease.keys_last(keys_end);
+        self.keys_last(keys_end);
         if is_late && vote == RenewalVote::Missing {
             self.repair(cx, node.into());
-            Next::Stay
         } else {
-            self.settle_renewal(cx)
+            self.settle_renewal(cx);
         }
     }
 
     /// Reports the outcome when it is decided, and starts the next renewal if one was requested meanwhile.
-    fn settle_renewal(&mut self, cx: &mut Context) -> Next {
+    fn settle_renewal(&mut self, cx: &mut Context) {
         self.conclude_renewal(cx);
-        let next = self.end_without_quorum(cx);
-        if let State::Held(lease) = &mut self.state
-            && lease.renew_again
-            && lease.open_renewal().is_none()
-        {
-            return self.renew(cx);
+        self.end_without_quorum(cx);
+        self.renewal
+            .take_if(|it| it.outcome == Decision::Won && it.renewed == it.group.voters);
+        if self.is_held && self.renew_again && self.open_renewal().is_none() {
+            self.renew(cx);
         }
-        next
     }
 
     fn conclude_renewal(&mut self, cx: &mut Context) {
-        let (auto_extend, user_data) = (self.request.auto_extend, self.request.user_data);
-        let lock = LockId(self.id);
-        let State::Held(lease) = &mut self.state else {
-            return;
-        };
-        let Some(renewal) = lease.open_renewal() else {
+        let (lock, user_data) = (LockId(self.id), self.user_data);
+        let Some(renewal) = self.open_renewal() else {
             return;
         };
         let validity = cx.validity(renewal.started, renewal.ttl);
@@ -331,7 +466,7 @@ impl Lock {
                 if is_reachable(renewal.failed) {
                     // the other nodes may be frozen
                     let pause = cx.random.jitter(cx.config.timing.retry.pause(u32::MAX));
-                    lease.renew_at = lease.renew_at.min(cx.now + pause);
+                    self.renew_at = self.renew_at.min(cx.now + pause);
                 }
                 return;
             }
@@ -339,43 +474,43 @@ impl Lock {
             Decision::Lost | Decision::Won => Decision::Lost,
         };
         let renewal = *renewal;
-        lease.renew_at = Instant::NEVER;
+        self.renew_at = Instant::NEVER;
         if let (Decision::Won, Some(validity)) = (renewal.outcome, validity) {
-            lease.valid_until = lease.valid_until.max(validity.until);
-            lease.lost_at = lease.lost_at.max(validity.lost_at);
-            lease.failures = 0;
-            if auto_extend {
-                lease.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
+            self.valid_until = self.valid_until.max(validity.until);
+            self.lost_at = self.lost_at.max(validity.lost_at);
+            self.failures = 0;
+            if self.auto_extend {
+                self.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
             }
             cx.emit(Event::Extended(Extended {
                 lock,
                 user_data,
-                valid_until: lease.valid_until,
+                valid_until: self.valid_until,
                 extended: renewal.renewed,
-                repaired: core::mem::take(&mut lease.repaired),
+                repaired: core::mem::take(&mut self.repaired),
             }));
             self.repair(cx, renewal.missing);
             return;
         }
-        lease.failures += 1;
-        if auto_extend {
+        self.failures += 1;
+        if self.auto_extend {
             let timing = cx.config.timing;
             let to_ask = renewal.failed.union(renewal.asked_later);
             let came_too_late = renewal.decision() == Decision::Won;
-            lease.renew_at = if is_reachable(to_ask) || came_too_late {
-                cx.now + cx.random.jitter(timing.retry.pause(lease.failures))
+            self.renew_at = if is_reachable(to_ask) || came_too_late {
+                cx.now + cx.random.jitter(timing.retry.pause(self.failures))
             } else if cx.topology.is_cluster() {
                 // another node may have the key by now; the client asks for the map of slots with the same pauses
-                cx.now + cx.random.jitter(timing.refresh.pause(lease.failures))
+                cx.now + cx.random.jitter(timing.refresh.pause(self.failures))
             } else {
                 // or as soon as a node is connected again
-                lease.lost_at
+                self.lost_at
             };
         }
         cx.emit(Event::ExtendFailed(ExtendFailed {
             lock,
             user_data,
-            valid_until: lease.valid_until,
+            valid_until: self.valid_until,
             missing: renewal.missing,
             held_by_other: renewal.held_by_other,
             failed: renewal.failed,
@@ -384,15 +519,12 @@ impl Lock {
 
     /// Ends the lease at once if the nodes that may still have our key are too few for a quorum, because the key was deleted or
     /// lost, or another owner has it. No renewal could succeed, and another client may already have the lock.
-    fn end_without_quorum(&mut self, cx: &mut Context) -> Next {
-        let State::Held(lease) = &self.state else {
-            return Next::Stay;
+    fn end_without_quorum(&mut self, cx: &mut Context) {
+        let Some(renewal) = &self.renewal else {
+            return;
         };
-        let Some(renewal) = &lease.renewal else {
-            return Next::Stay;
-        };
-        if renewal.group.suffices_without(lease.missing) {
-            return Next::Stay;
+        if renewal.group.suffices_without(self.missing) {
+            return;
         }
         let is_overtaken = renewal.held_by_other.len() >= renewal.group.needed;
         let cause = if is_overtaken {
@@ -400,34 +532,29 @@ impl Lock {
         } else {
             LostCause::KeyMissing
         };
-        self.lose(cx, cause)
+        self.lose(cx, cause);
     }
 
     /// Takes the lock again on nodes that have lost the key, or were down before. This is safe because a quorum has just
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repaired node never counts as a vote.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
-        let State::Held(lease) = &mut self.state else {
-            return;
-        };
         let nodes = nodes.intersection(cx.nodes.voting);
-        lease.may_hold = lease.may_hold.union(nodes);
-        lease.missing = lease.missing.difference(nodes);
-        lease.reloaded = lease.reloaded.difference(nodes);
-        lease.keys_last(cx.keys_end(lease.ttl));
+        self.may_hold = self.may_hold.union(nodes);
+        self.missing = self.missing.difference(nodes);
+        self.reloaded = self.reloaded.difference(nodes);
+        self.keys_last(cx.keys_end(self.ttl));
         self.ask_to_repair(cx, nodes, false);
     }
 
     fn ask_to_repair(&self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
-        if let State::Held(lease) = &self.state {
-            let claim = Claim {
-                owner: lease.owner,
-                ttl: lease.ttl,
-                token: None,
-                deadline: Instant::NEVER,
-                queue: None,
-            };
-            self.send(cx, Request::Repair(claim), nodes, full_text);
-        }
+        let claim = Claim {
+            owner: self.owner,
+            ttl: self.ttl,
+            token: None,
+            deadline: Instant::NEVER,
+            queue: None,
+        };
+        self.send(cx, Request::Repair(claim), nodes, full_text);
     }
 
     pub(crate) fn on_repair_answer(
@@ -435,133 +562,110 @@ impl Lock {
         cx: &mut Context,
         node: NodeId,
         answer: &Result<AcquireReply, CommandError>,
-    ) -> Next {
-        let several = self.request.keys.are_several();
-        let State::Held(lease) = &mut self.state else {
-            return Next::Stay;
-        };
-        if answer.as_ref().is_err_and(CommandError::wants_script) && lease.reloaded.insert(node) {
+    ) {
+        if answer.as_ref().is_err_and(CommandError::wants_script) && self.reloaded.insert(node) {
             self.ask_to_repair(cx, node.into(), true);
-            return Next::Stay;
+            return;
         }
         match answer {
             Ok(AcquireReply::Granted) => {
-                lease.repaired.insert(node);
-                lease.confirmed.insert(node);
+                self.repaired.insert(node);
+                self.confirmed.insert(node);
             }
             Ok(AcquireReply::TooFewReplicas { .. }) => {
-                lease.confirmed.insert(node);
+                self.confirmed.insert(node);
             }
             Ok(AcquireReply::HeldByOther(_)) => {
-                lease.missing.insert(node);
+                self.missing.insert(node);
                 // we may still have some of several keys there, as the release will show
-                if !several {
-                    lease.may_hold.remove(node);
+                if !self.keys.are_several() {
+                    self.may_hold.remove(node);
                 }
             }
             Ok(_) | Err(_) => {}
         }
-        lease.keys_last(cx.keys_end(lease.ttl));
-        self.end_without_quorum(cx)
+        self.keys_last(cx.keys_end(self.ttl));
+        self.end_without_quorum(cx);
     }
 
     /// A node votes again while the lock is held.
-    pub(super) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
-        let keys = &self.request.keys;
+    pub(crate) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
         let votes = cx.nodes.voting.contains(node);
-        let State::Held(lease) = &mut self.state else {
-            return;
-        };
-        if !votes || !cx.topology.concerns(keys.first(), node) {
+        if !votes || !cx.topology.concerns(self.keys.first(), node) {
             return;
         }
-        let needs_renewal = lease.failures > 0 || !lease.may_hold.contains(node);
-        let renewal = lease.open_renewal();
+        let needs_renewal = self.failures > 0 || !self.may_hold.contains(node);
+        let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
-        } else if needs_renewal && lease.renew_at != Instant::NEVER {
+        } else if needs_renewal && self.renew_at != Instant::NEVER {
             // spread out, so that not all locks act at once
-            let soon = lease.lost_at.duration_since(cx.now) / 8;
+            let soon = self.lost_at.duration_since(cx.now) / 8;
             let at = cx.now + share_of(self.id, soon);
-            lease.renew_at = lease.renew_at.min(at);
+            self.renew_at = self.renew_at.min(at);
         }
     }
 
-    /// A node of a cluster has redirected a renewal. `None` if its answer no longer matters, or after too many redirects.
+    /// A node of a cluster has redirected a renewal. Returns false if its answer no longer matters, or after too many redirects.
     pub(crate) fn redirect_renewal(
         &mut self,
         cx: &mut Context,
         attempt: u32,
         (to, asking): (NodeId, bool),
-    ) -> Option<Next> {
+    ) -> bool {
         let is_current = self.attempt == attempt;
-        let State::Held(lease) = &mut self.state else {
-            return None;
+        let Some(renewal) = self.open_renewal().filter(|_| is_current) else {
+            return false;
         };
-        let renewal = lease.open_renewal().filter(|_| is_current)?;
         if !renewal.redirects.follow(asking) {
-            return None;
+            return false;
         }
         let fresh = renewal.retarget(to, cx.nodes.connected);
-        lease.renewing = NodeSet::EMPTY;
+        self.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
-        Some(self.settle_renewal(cx))
+        self.settle_renewal(cx);
+        true
     }
 
     /// Requests a new length of the lease. Returns true if an open renewal must end first.
     pub(crate) fn extend(&mut self, ttl: Ttl) -> bool {
-        self.request.ttl = ttl;
-        let State::Held(lease) = &mut self.state else {
-            return false;
-        };
-        lease.renew_again = lease.open_renewal().is_some();
-        lease.renew_again
+        self.wanted = ttl;
+        self.renew_again = self.open_renewal().is_some();
+        self.renew_again
     }
 
     /// Reports that the lock is lost. Releases nothing yet: the holder may still have to stop its work, and the rest of the lease
     /// keeps other clients away meanwhile.
-    pub(crate) fn lose(&mut self, cx: &mut Context, cause: LostCause) -> Next {
-        let State::Held(lease) = self.state else {
-            return Next::Stay;
-        };
-        self.state = State::Lost(lease);
+    pub(crate) fn lose(&mut self, cx: &mut Context, cause: LostCause) {
+        self.is_held = false;
         cx.emit(Event::Lost(Lost {
             lock: LockId(self.id),
-            user_data: self.request.user_data,
-            valid_until: lease.valid_until,
+            user_data: self.user_data,
+            valid_until: self.valid_until,
             cause,
         }));
-        Next::Lost
     }
 
     /// Reports that the lock is lost if its validity has ended or is about to end.
-    pub(crate) fn expire(&mut self, cx: &mut Context) -> Next {
-        if let State::Held(lease) = &self.state
-            && lease.lost_at <= cx.now
-        {
-            return self.lose(cx, LostCause::Expired);
+    pub(crate) fn expire(&mut self, cx: &mut Context) {
+        if self.lost_at <= cx.now {
+            self.lose(cx, LostCause::Expired);
         }
-        Next::Stay
     }
 
     fn send(&self, cx: &mut Context, request: Request, to: NodeSet, full_text: bool) {
-        if let State::Held(lease) = &self.state {
-            let redirects = lease
-                .renewal
-                .map_or(Redirects::NONE, |renewal| renewal.redirects);
-            let keys = self.request.keys.clone();
-            cx.send(Command {
-                asking: redirects.asking,
-                full_text,
-                ..Command::new((self.id, self.attempt), to, keys, request)
-            });
-        }
+        let keys = self.keys.clone();
+        cx.send(Command {
+            asking: self.renewal.as_ref().is_some_and(|it| it.redirects.asking),
+            full_text,
+            ..Command::new((self.id, self.attempt), to, keys, request)
+        });
     }
 }
 
 /// When to renew a lease that was requested at `started`: after a quarter to a third of its length. The point differs between the
 /// locks of a client, so that locks which were acquired together are not renewed together.
-pub(super) fn renew_at(lock: Id, started: Instant, ttl: Ttl) -> Instant {
+fn renew_at(lock: Id, started: Instant, ttl: Ttl) -> Instant {
     let ttl = ttl.as_duration();
     started + (ttl / 3).saturating_sub(share_of(lock, ttl / 12))
 }

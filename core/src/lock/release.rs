@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use super::fairness::{FairQueue, WaiterId};
+use super::fairness::{FairQueue, Places};
 use super::round::AcquireWindow;
 use crate::cluster::redirect::Redirects;
 use crate::event::{LockId, ReleaseReport, Released, Verdict};
@@ -291,25 +291,30 @@ impl Release {
         Some(verdict)
     }
 
-    /// A release that takes a waiter out of the queues of these nodes. If it does not arrive, the places end after the time of
-    /// `place`.
+    /// The release that takes a waiter out of the fair queues, if it may have a place there. Nodes that are not `connected` are
+    /// left out: the place ends before they are connected.
     pub(crate) fn of_waiter(
-        keys: Keys,
-        (waiter, place): (WaiterId, Duration),
-        nodes: NodeSet,
+        keys: &Keys,
+        places: &Places,
+        connected: NodeSet,
         now: Instant,
-    ) -> Self {
-        let ends = now + place;
+    ) -> Option<Self> {
+        let nodes = places.nodes.intersection(connected);
+        let waiter = places.queue.waiter.filter(|_| !nodes.is_empty())?;
+        let ends = now + places.queue.place;
         let window = AcquireWindow {
             from: ends,
             until: ends,
         };
-        let mut release = Self::new(keys, waiter.name(), nodes, nodes.len(), (ends, window));
-        release.queue = Some(FairQueue {
-            waiter: Some(waiter),
-            place,
-        });
-        release
+        let mut release = Self::new(
+            keys.clone(),
+            waiter.name(),
+            nodes,
+            nodes.len(),
+            (ends, window),
+        );
+        release.queue = Some(places.queue);
+        Some(release)
     }
 
     /// Moves the release to these nodes, which now have the key. Only if no answer is open.

@@ -11,6 +11,7 @@ use crate::quorum::{Decision, Group};
 use crate::time::{Instant, Ttl};
 use crate::token::FencingToken;
 use crate::wire::command::Claim;
+use crate::wire::reply::{AcquireReply, CommandError};
 
 /// The votes of one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -86,6 +87,16 @@ pub(crate) struct AcquireWindow {
     pub(crate) until: Instant,
 }
 
+/// The answer of a node to a command of a round.
+#[derive(Debug)]
+pub(crate) enum RoundAnswer {
+    /// To `ZADD`: whether our token is the highest one.
+    Count(Result<bool, CommandError>),
+    Script(Result<AcquireReply, CommandError>),
+    /// To `SET`: whether the lock was free.
+    Set(Result<bool, CommandError>),
+}
+
 /// The vote of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
@@ -147,16 +158,6 @@ impl Round {
             deadline: self.ends,
             queue,
         }
-    }
-
-    /// When the round has to act if no answer comes.
-    pub(crate) fn next_deadline(&self) -> Instant {
-        let Contest {
-            patience_ends,
-            ask_again_at,
-            ..
-        } = self.contest;
-        self.ends.min(patience_ends).min(ask_again_at)
     }
 
     /// Lets a node take part although it was not connected when the round started.

@@ -6,14 +6,16 @@
 //! handle_timeout ──────────────────────────┘    poll   └─> until when to sleep
 //! ```
 //!
-//! Each [`Lock`] makes its own decisions. This module finds the right lock, lets it act, and then does what follows for other
-//! locks. [`key_queue`] has the locks that want the same key, [`subscriptions`] the messages about releases, and [`nodes`] the
-//! changes of nodes.
+//! Each lock makes its own decisions. This module finds the right lock in the [`table`], lets it act, and then does what follows
+//! for other locks. [`key_queue`] and [`waiters`] have the locks that want the same key, [`subscriptions`] the messages about
+//! releases, and [`nodes`] the changes of nodes.
 
 mod inspect;
 mod key_queue;
 mod nodes;
 mod subscriptions;
+mod table;
+mod waiters;
 
 use alloc::sync::Arc;
 use core::time::Duration;
@@ -21,14 +23,16 @@ use core::time::Duration;
 use bytes::Bytes;
 use inspect::Inspections;
 use key_queue::KeyQueues;
+use table::{Lock, Table};
 
 use crate::config::{Config, ConfigError};
 use crate::event::{Closed, Event, ExtendFailed, Extended, LockId, LostCause};
 use crate::keys::Keys;
+use crate::lock::acquire::{Acquisition, Next, State};
 use crate::lock::context::Context;
+use crate::lock::lease::Lease;
 use crate::lock::release::Release;
-use crate::lock::round::AcquireWindow;
-use crate::lock::{Lock, Next, State};
+use crate::lock::round::{AcquireWindow, RoundAnswer};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::request::{
@@ -65,7 +69,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Locks {
     pub(crate) cx: Context,
-    table: Slab<Lock>,
+    table: Table,
     queues: KeyQueues,
     inspections: Inspections,
     closing: Closing,
@@ -110,7 +114,7 @@ impl Locks {
     pub fn new(config: impl Into<Arc<Config>>, now: Instant) -> Result<Self, ConfigError> {
         Ok(Self {
             cx: Context::new(config.into(), now)?,
-            table: Slab::new(),
+            table: Table::new(),
             queues: KeyQueues::new(),
             inspections: Inspections::new(),
             closing: Closing::No,
@@ -131,11 +135,16 @@ impl Locks {
         let (config, limits) = (&self.cx.config, self.cx.config.limits);
         request.check(config)?;
         let (limit, releases) = (limits.locks, self.cx.releases.len());
-        if self.table.len() >= limit || releases >= limit.saturating_add(limits.in_flight) {
+        if self.table.entries.len() >= limit || releases >= limit.saturating_add(limits.in_flight) {
             return Err(RequestError::TooManyLocks { limit });
         }
-        let id = self.table.insert(|id| Lock::new(id, request, &self.cx));
-        self.join_queue(id);
+        let has_queue = self.queues.by_key.contains_key(request.keys.first());
+        let (id, is_alone) = self.table.insert(request, has_queue, &self.cx);
+        if is_alone {
+            self.acquiring(id, Acquisition::start_round);
+        } else {
+            self.join_queue(id);
+        }
         Ok(LockId(id))
     }
 
@@ -150,19 +159,17 @@ impl Locks {
     /// The lock is not held, or no lease can have this length.
     pub fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendError> {
         self.advance(now);
-        self.with(lock.0, Lock::expire);
+        self.holding(lock.0, Lease::expire);
         check_ttl(&self.cx.config, ttl)?;
-        let is_open = self
-            .table
-            .with(lock.0, |lock| lock.is_held().then(|| lock.extend(ttl)));
-        let is_open = is_open.flatten().ok_or(UnknownLock)?;
+        let is_open = self.holding(lock.0, |lease, _| lease.extend(ttl));
+        let is_open = is_open.ok_or(UnknownLock)?;
         let is_result = |event: &&Event| {
             matches!(event, Event::Extended(Extended { lock: of, .. })
                 | Event::ExtendFailed(ExtendFailed { lock: of, .. }) if *of == lock)
         };
         let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_open);
         if !is_open {
-            self.with(lock.0, Lock::renew);
+            self.holding(lock.0, Lease::renew);
         }
         Ok(earlier)
     }
@@ -174,14 +181,10 @@ impl Locks {
     /// The lock was not acquired, or it was released or cancelled.
     pub fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
-        self.with(lock.0, Lock::expire);
-        match self.table.get(lock.0).ok_or(UnknownLock)?.state {
-            State::Held(_) | State::Lost(_) => {
-                self.end(lock.0, true, None);
-                Ok(())
-            }
-            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Err(UnknownLock),
-        }
+        self.holding(lock.0, Lease::expire);
+        self.table.lease(lock.0).ok_or(UnknownLock)?;
+        self.end(lock.0, true, None);
+        Ok(())
     }
 
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
@@ -198,9 +201,9 @@ impl Locks {
         span: Duration,
     ) -> Result<(), UnknownLock> {
         self.advance(now);
-        self.with(lock.0, Lock::expire);
-        let known = self.table.get(lock.0).ok_or(UnknownLock)?;
-        if !known.is_held() || known.request.keys.are_several() {
+        self.holding(lock.0, Lease::expire);
+        let lease = self.table.lease(lock.0).ok_or(UnknownLock)?;
+        if !lease.is_held || lease.keys.are_several() {
             return self.release(now, lock);
         }
         self.end(lock.0, true, Some(self.cx.now + span));
@@ -215,11 +218,12 @@ impl Locks {
     /// The lock is not held.
     pub fn detach(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
-        self.with(lock.0, Lock::expire);
-        let held = self.table.get(lock.0).filter(|lock| lock.is_held());
+        self.holding(lock.0, Lease::expire);
+        let held = self.table.lease(lock.0).filter(|lease| lease.is_held);
         held.ok_or(UnknownLock)?;
-        let queue = self.forget(lock.0);
-        self.call_next(queue);
+        if let Some(queue) = self.forget(lock.0) {
+            self.call_next(queue, None);
+        }
         Ok(())
     }
 
@@ -287,14 +291,11 @@ impl Locks {
             return;
         }
         // waiting locks first, so that none of them reaches the front of its queue
-        let mut ids = self.table.ids();
-        ids.sort_by_key(|id| {
-            let lock = self.table.get(*id);
-            !lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
-        });
+        let mut ids = self.table.entries.ids();
+        ids.sort_by_key(|id| !self.is_queued(LockId(*id)));
         for id in ids {
-            self.with(id, Lock::expire);
-            self.with(id, Lock::close);
+            self.holding(id, Lease::expire);
+            self.acquiring(id, Acquisition::close);
             self.end(id, true, None);
         }
         // This must come last: otherwise a release that is complete at once would close the client before every lock has ended.
@@ -320,7 +321,7 @@ impl Locks {
                 if let Ok(AcquireReply::NotArmed) = answer {
                     self.cx.nodes.on_not_armed(node, &mut self.cx.commands);
                 }
-                self.with(lock, |lock, cx| lock.on_acquire_answer(cx, attempt, answer));
+                self.on_vote(node, id, RoundAnswer::Script(answer));
             }
             Answer::Arm(answer) => {
                 let Context {
@@ -335,18 +336,14 @@ impl Locks {
                     self.on_node_change(node, None);
                 }
             }
-            Answer::Count(answer) => {
-                self.with(lock, |lock, cx| lock.on_count_answer(cx, attempt, answer));
-            }
+            Answer::Count(answer) => self.on_vote(node, id, RoundAnswer::Count(answer)),
             // with fencing, the answer to `ZADD` decides
             Answer::Set(Ok(true)) if self.cx.config.fencing == Fencing::On => {}
-            Answer::Set(answer) => {
-                self.with(lock, |lock, cx| lock.on_set_answer(cx, attempt, answer));
-            }
+            Answer::Set(answer) => self.on_vote(node, id, RoundAnswer::Set(answer)),
             Answer::Extend(answer) => {
                 self.cx.nodes.note_error(node, answer.as_ref().err());
-                self.with(lock, |lock, cx| {
-                    lock.on_renewal_answer(cx, attempt, &answer)
+                self.holding(lock, |lease, cx| {
+                    lease.on_renewal_answer(cx, attempt, &answer);
                 });
                 self.renew_waiting(node);
             }
@@ -363,7 +360,7 @@ impl Locks {
                         self.cx.resend_release(node, release, error);
                     }
                     (Some(release), None) => {
-                        self.cx.on_release_answer(node, release, Err(error.clone()))
+                        self.cx.on_release_answer(node, release, Err(error.clone()));
                     }
                     (None, _) => {}
                 }
@@ -378,7 +375,7 @@ impl Locks {
                 self.cx.on_release_answer(node, lock, answer);
             }
             Answer::Repair(answer) => {
-                self.with(lock, |lock, cx| lock.on_repair_answer(cx, node, &answer));
+                self.holding(lock, |lease, cx| lease.on_repair_answer(cx, node, &answer));
             }
             // the scripts need the time as well, and the answer of one has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
@@ -386,7 +383,7 @@ impl Locks {
                     self.cx.nodes.plain.remove(node);
                 }
                 let answer = Err(CommandError::Refused(error));
-                self.with(lock, |lock, cx| lock.on_count_answer(cx, attempt, answer));
+                self.on_vote(node, id, RoundAnswer::Count(answer));
             }
             // `handle_clock` has already noted the time, and subscriptions end with their connection
             Answer::Clock(_)
@@ -421,8 +418,12 @@ impl Locks {
                 self.on_node_change(node, None);
             }
         }
-        while let Some(id) = self.table.pop_due(now) {
-            self.with(id, Lock::on_timeout);
+        while let Some(id) = self.table.entries.pop_due(now) {
+            if self.holding(id, Lease::expire).is_some() {
+                self.renew_in_turn(id);
+            } else {
+                self.acquiring(id, Acquisition::on_timeout);
+            }
         }
         self.inspections.on_timeout(&mut self.cx, now);
         self.queues.on_timeout(&self.table, &mut self.cx);
@@ -456,7 +457,7 @@ impl Locks {
         };
         let timers = [
             self.cx.nodes.timers.next(),
-            self.table.next_timeout(),
+            self.table.entries.next_timeout(),
             self.queues.queues.next_timeout(),
             self.inspections.next_timeout(),
             self.cx.releases.next_timeout(),
@@ -468,7 +469,7 @@ impl Locks {
     /// Whether a lock waits because another lock of this client wants or holds its key.
     #[must_use]
     pub fn is_queued(&self, lock: LockId) -> bool {
-        let lock = self.table.get(lock.0);
+        let lock = self.table.acquisition(lock.0);
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
@@ -477,8 +478,8 @@ impl Locks {
     pub fn holds_any(&self, keys: &Keys) -> bool {
         keys.iter().any(|key| {
             let queue = self.queues.find(key).and_then(|id| self.queues.get(id));
-            let front = queue.and_then(|queue| self.table.get(queue.front?));
-            front.is_some_and(Lock::is_held)
+            let front = queue.map_or_else(|| self.table.alone_with(key), |queue| queue.front);
+            front.is_some_and(|front| self.table.lease(front).is_some())
         })
     }
 
@@ -489,50 +490,73 @@ impl Locks {
         self.cx.now = latest.max(now);
         if now + CLOCK_TOLERANCE < latest && self.cx.clock_went_back != Some(latest) {
             self.cx.clock_went_back = Some(latest);
-            for id in self.table.ids() {
-                self.with(id, |lock, cx| lock.lose(cx, LostCause::ClockWentBack));
+            for id in self.table.entries.ids() {
+                self.holding(id, |lease, cx| lease.lose(cx, LostCause::ClockWentBack));
             }
         }
         self.cx.now
     }
 
-    /// Lets one lock act, and then does what follows for other locks.
-    fn with(&mut self, id: Id, act: impl FnOnce(&mut Lock, &mut Context) -> Next) {
-        let next = self.table.with(id, |lock| act(lock, &mut self.cx));
-        if let Some(next) = next {
+    /// Lets a lock act if it is not granted yet, and then does what follows for other locks.
+    fn acquiring(&mut self, id: Id, act: impl FnOnce(&mut Acquisition, &mut Context) -> Next) {
+        if let Some(next) = self.table.acquiring(id, |lock| act(lock, &mut self.cx)) {
             self.follow_up(id, next);
+        }
+    }
+
+    /// Lets a lock act if it is held. If it is lost afterwards, the next waiter may try.
+    fn holding<T>(&mut self, id: Id, act: impl FnOnce(&mut Lease, &mut Context) -> T) -> Option<T> {
+        let (result, is_held) = self.table.with(id, |lock| match lock {
+            Lock::Held(lease) => Some((act(lease, &mut self.cx), lease.is_held)),
+            Lock::Acquiring(_) | Lock::Lost(_) => None,
+        })??;
+        if !is_held && let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
+            self.call_next(queue, None);
+        }
+        Some(result)
+    }
+
+    /// A node has answered a command of a round, which may be decided by now.
+    fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
+        let (id, attempt) = (command.sender, (node, command.attempt));
+        if self.table.lease(id).is_some() {
+            self.holding(id, |lease, cx| lease.on_late_answer(cx, attempt, answer));
+        } else {
+            self.acquiring(id, |lock, cx| lock.on_answer(cx, attempt, answer));
         }
     }
 
     fn follow_up(&mut self, id: Id, next: Next) {
         match next {
             Next::Failed => {
-                let queue = self.forget(id);
-                self.call_next_at(queue, self.cx.now);
-            }
-            Next::FailQueued(reason) => self.fail_queued(id, reason),
-            Next::Granted => {
-                self.queues.on_granted(&mut self.table, &self.cx, id);
-                if self.table.get(id).is_some_and(|lock| lock.place.is_some()) {
-                    // the next lock joins the queues of the nodes while this one holds the lock
-                    let queue = self.queues.leave(&mut self.table, &self.cx, id);
-                    self.call_next(queue);
+                if let Some(queue) = self.forget(id) {
+                    self.call_next(queue, Some(self.cx.now));
                 }
             }
-            Next::Lost => {
-                let queue = self.queues.leave(&mut self.table, &self.cx, id);
-                self.call_next(queue);
-            }
-            Next::Renew => {
-                self.renew_in_turn(id);
+            Next::FailQueued(reason) => self.fail_queued(id, reason),
+            Next::Granted(lease) => {
+                let is_fair = lease.places.is_some();
+                if lease.keys.are_several() {
+                    self.queues.unsubscribe(&mut self.table, &self.cx, id);
+                }
+                match self.table.queue(id) {
+                    Some(queue) => self
+                        .queues
+                        .grant_front(&mut self.table, &self.cx, queue, lease),
+                    None => self.table.grant(id, lease),
+                }
+                // the next lock joins the queues of the nodes while this one holds the lock
+                if is_fair && let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
+                    self.call_next(queue, None);
+                }
             }
             Next::Stay => {}
             // The next round sees all earlier releases. Messages report the later ones.
             Next::Subscribe(reason) => {
                 if self.queues.subscribe(&mut self.table, &mut self.cx, id) {
-                    self.with(id, Lock::start_round);
+                    self.acquiring(id, Acquisition::start_round);
                 } else {
-                    self.with(id, |lock, cx| lock.back_off(cx, reason));
+                    self.acquiring(id, |lock, cx| lock.back_off(cx, reason));
                 }
             }
         }
@@ -540,65 +564,63 @@ impl Locks {
 
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
-        let report_by = self.cx.now + self.cx.config.timing.release_timeout;
-        let report_by = Some(report_by).filter(|_| report);
-        let ended = self.table.with(id, |lock| {
-            let was_granted = matches!(lock.state, State::Held(_) | State::Lost(_));
-            (was_granted, lock.end(&self.cx, report_by))
+        let report_by = report.then(|| self.cx.now + self.cx.config.timing.release_timeout);
+        let was_granted = self.table.lease(id).is_some();
+        let release = self.table.with(id, |lock| match lock {
+            Lock::Acquiring(acquisition) => acquisition.cancel(&self.cx),
+            Lock::Held(lease) | Lock::Lost(lease) => Some(lease.release(report_by)),
         });
-        let Some((was_granted, release)) = ended else {
-            return;
-        };
         let queue = self.forget(id);
-        match release {
-            Some(release) if was_granted && done_until.is_none() => {
-                self.hand_over(queue, release);
+        if let Some(mut release) = release.flatten() {
+            if let Some(until) = done_until {
+                // nodes that have not granted the lock need the mark as well, because others may lose it
+                let voters = self.cx.group(&release.keys, release.asked).voters;
+                release.asked = voters;
+                release.unsent = voters;
+                release.next_owner = Some((Owner::DONE, until));
+            } else if was_granted && let Some(queue) = queue {
+                return self.hand_over(queue, release);
             }
-            Some(mut release) => {
-                if let Some(until) = done_until {
-                    // nodes that have not granted the lock need the mark as well, because others may lose it
-                    let voters = self.cx.group(&release.keys, release.asked).voters;
-                    release.asked = voters;
-                    release.unsent = voters;
-                    release.next_owner = Some((Owner::DONE, until));
-                }
-                self.cx.start_release(release);
-                self.call_next(queue);
-            }
-            None => self.call_next(queue),
+            self.cx.start_release(release);
+        }
+        if let Some(queue) = queue {
+            self.call_next(queue, None);
         }
     }
 
     /// Removes a lock. If it was at the front of a queue, returns the queue.
     fn forget(&mut self, id: Id) -> Option<Id> {
-        let queue = self.queues.leave(&mut self.table, &self.cx, id);
-        let lock = self.table.get_mut(id)?;
-        let (subscriptions, places) = (
-            core::mem::take(&mut lock.subscriptions),
-            lock.leave_queues(&self.cx),
-        );
-        self.table.remove(id);
-        for key in subscriptions {
-            self.queues.unsubscribe(&self.table, &self.cx, key, id);
-        }
-        self.cx.renewals.forget(id.index());
-        if let Some(release) = places {
+        let (keys, places) = if let Some(lease) = self.table.lease(id) {
+            (&lease.keys, lease.places.as_deref())
+        } else {
+            self.queues.unsubscribe(&mut self.table, &self.cx, id);
+            let acquisition = self.table.acquisition(id)?;
+            (&acquisition.request.keys, acquisition.places.as_ref())
+        };
+        if let Some(places) = places
+            && let Some(release) =
+                Release::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
+        {
             self.cx.start_release(release);
         }
-        queue
+        let queue = self.table.queue(id);
+        let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
+        self.table.remove(id);
+        self.cx.renewals.forget(id.index());
+        free
     }
 
     /// Renews a lease now, or when the nodes have answered other renewals. Returns false if it has to wait.
     fn renew_in_turn(&mut self, id: Id) -> bool {
-        let Some(lock) = self.table.get(id) else {
+        let Some(lease) = self.table.lease(id) else {
             return true;
         };
-        let group = self.cx.group(&lock.request.keys, self.cx.nodes.connected);
-        let has_room = self.cx.renewals.have_room(group, self.table.len());
+        let group = self.cx.group(&lease.keys, self.cx.nodes.connected);
+        let has_room = self.cx.renewals.have_room(group, self.table.entries.len());
         if has_room {
-            self.with(id, Lock::renew_or_retry);
+            self.holding(id, Lease::renew_or_retry);
         } else {
-            self.with(id, |lock, cx| lock.wait_to_renew(cx, group));
+            self.holding(id, |lease, cx| lease.wait_to_renew(cx, group));
         }
         has_room
     }
@@ -607,7 +629,7 @@ impl Locks {
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
         while let Some(place) = self.cx.renewals.next(node) {
-            if let Some(id) = self.table.id_at(place)
+            if let Some(id) = self.table.entries.id_at(place)
                 && !self.renew_in_turn(id)
             {
                 return;

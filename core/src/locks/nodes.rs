@@ -4,8 +4,8 @@ use super::Locks;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
 use crate::event::{Event, NodeChange, Warning};
+use crate::lock::acquire::{Acquisition, Next};
 use crate::lock::context::Context;
-use crate::lock::{Lock, Next};
 use crate::nodes::NodeState;
 use crate::nodes::id::NodeId;
 use crate::nodes::problem::Problem;
@@ -68,11 +68,12 @@ impl Locks {
             warning,
         }));
         let is_cluster = self.cx.topology.is_cluster();
-        for id in self.table.ids() {
+        for id in self.table.entries.ids() {
             if is_cluster {
-                self.with(id, Lock::follow_slot);
+                self.acquiring(id, Acquisition::follow_slot);
             }
-            self.with(id, |lock, cx| lock.on_node_change(cx, node));
+            self.holding(id, |lease, cx| lease.on_voter_back(cx, node));
+            self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
         }
     }
 
@@ -89,7 +90,7 @@ impl Locks {
             // a node that sends a message is not frozen
             self.cx.nodes.late.remove(node);
             for lock in self.queues.listeners(queue) {
-                self.with(lock, |lock, cx| lock.on_freed(cx, node, message));
+                self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
             }
         }
     }
@@ -148,8 +149,8 @@ impl Locks {
     pub(crate) fn set_slots(&mut self, now: Instant, map: SlotMap) {
         self.advance(now);
         self.cx.topology = Topology::Cluster(map);
-        for id in self.table.ids() {
-            self.with(id, Lock::follow_slot);
+        for id in self.table.entries.ids() {
+            self.acquiring(id, Acquisition::follow_slot);
         }
         self.cx.retarget_releases();
     }
@@ -171,17 +172,15 @@ impl Locks {
                 if let Some(release) = id.release {
                     self.cx.redirect_release(node, release, to);
                 }
-                self.with(id.sender, |lock, cx| {
+                self.acquiring(id.sender, |lock, cx| {
                     let next = lock.redirect_round(cx, attempt, to);
                     was_followed = next.is_some();
                     next.unwrap_or(Next::Stay)
                 });
             }
             Operation::Extend => {
-                self.with(id.sender, |lock, cx| {
-                    let next = lock.redirect_renewal(cx, id.attempt, to);
-                    was_followed = next.is_some();
-                    next.unwrap_or(Next::Stay)
+                self.holding(id.sender, |lease, cx| {
+                    was_followed = lease.redirect_renewal(cx, id.attempt, to);
                 });
                 if was_followed {
                     self.renew_waiting(node);

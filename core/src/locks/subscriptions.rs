@@ -19,12 +19,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::key_queue::KeyQueues;
-use crate::lock::Lock;
+use super::table::Table;
 use crate::lock::context::Context;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::util::slab::Slab;
 use crate::wire::command::{Command, Request};
 
 /// The most locks of several keys that get the messages about one key. Further locks ask again after a pause.
@@ -36,25 +35,19 @@ const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(5);
 
 impl KeyQueues {
     /// Subscribes a lock to the releases of its keys. Returns true if some of them are new.
-    pub(super) fn subscribe(
-        &mut self,
-        locks: &mut Slab<Lock>,
-        cx: &mut Context,
-        lock_id: Id,
-    ) -> bool {
-        let Some(lock) = locks.get(lock_id) else {
+    pub(super) fn subscribe(&mut self, locks: &mut Table, cx: &mut Context, lock_id: Id) -> bool {
+        let Some(lock) = locks.acquisition(lock_id) else {
             return false;
         };
-        if let Some(queue) = lock.queue {
+        let keys = lock.request.keys.clone();
+        if !keys.are_several() {
+            let queue = self.find_or_add(locks, keys.first());
             return self.subscribe_queue(locks, cx, queue);
-        }
-        if !lock.request.keys.are_several() {
-            return false;
         }
         let mut subscriptions = lock.subscriptions.clone();
         let mut is_new = false;
-        for key in lock.request.keys.clone().iter() {
-            let id = self.find_or_add(key);
+        for key in keys.iter() {
+            let id = self.find_or_add(locks, key);
             let Some(queue) = self.get_mut(id) else {
                 continue;
             };
@@ -68,22 +61,25 @@ impl KeyQueues {
             }
             is_new |= self.subscribe_queue(locks, cx, id);
         }
-        locks.with(lock_id, |lock| lock.subscriptions = subscriptions);
+        locks.acquiring(lock_id, |lock| lock.subscriptions = subscriptions);
         self.update_pushed_by(locks, lock_id);
         is_new
     }
 
-    /// A lock does not need the messages about this key any more.
-    pub(super) fn unsubscribe(&mut self, locks: &Slab<Lock>, cx: &Context, id: Id, lock: Id) {
-        if let Some(queue) = self.get_mut(id) {
-            queue.subscribers.retain(|subscriber| *subscriber != lock);
+    /// A lock of several keys does not need the messages about them any more.
+    pub(super) fn unsubscribe(&mut self, locks: &mut Table, cx: &Context, lock: Id) {
+        let queues = locks.acquiring(lock, |lock| core::mem::take(&mut lock.subscriptions));
+        for id in queues.unwrap_or_default() {
+            if let Some(queue) = self.get_mut(id) {
+                queue.subscribers.retain(|subscriber| *subscriber != lock);
+            }
+            self.tidy(locks, cx, id);
         }
-        self.tidy(locks, cx, id);
     }
 
     /// Subscribes to the channel of a key on every node that supports it and has no subscription yet. Returns true if there was
     /// such a node.
-    fn subscribe_queue(&mut self, locks: &mut Slab<Lock>, cx: &mut Context, id: Id) -> bool {
+    fn subscribe_queue(&mut self, locks: &mut Table, cx: &mut Context, id: Id) -> bool {
         let has_room = self.subscribed < cx.config.limits.channels;
         if self.ask_refusing_at <= cx.now {
             self.refusing = NodeSet::EMPTY;
@@ -108,7 +104,7 @@ impl KeyQueues {
         cx.send(Command::new((id, 0), to, keys, Request::Subscribe));
         for lock in self.listeners(id) {
             self.update_pushed_by(locks, lock);
-            locks.with(lock, |lock| lock.on_subscribed(cx, to));
+            locks.acquiring(lock, |lock| lock.on_subscribed(cx, to));
         }
         true
     }
@@ -121,9 +117,10 @@ impl KeyQueues {
     }
 
     /// Notes in a lock which nodes report every release of its keys.
-    fn update_pushed_by(&self, locks: &mut Slab<Lock>, lock: Id) {
-        locks.with(lock, |lock| {
-            let queues = lock.queue.iter().chain(&lock.subscriptions);
+    fn update_pushed_by(&self, locks: &mut Table, lock: Id) {
+        let own = locks.queue(lock);
+        locks.acquiring(lock, |lock| {
+            let queues = own.iter().chain(&lock.subscriptions);
             let is_complete = queues.clone().count() >= lock.request.keys.len();
             let pushed_by = queues.filter_map(|queue| Some(self.get(*queue)?.pushed_by));
             let by_all = pushed_by.reduce(NodeSet::intersection);
@@ -132,7 +129,7 @@ impl KeyQueues {
     }
 
     /// A connection is established. Renews all subscriptions, if the node can send messages.
-    pub(super) fn start_pushes(&mut self, locks: &mut Slab<Lock>, cx: &mut Context, node: NodeId) {
+    pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.info(node).is_some_and(|info| info.pushes) {
             cx.nodes.can_push.insert(node);
             self.refusing.remove(node);
@@ -145,7 +142,7 @@ impl KeyQueues {
     }
 
     /// A connection has ended, and its subscriptions with it.
-    pub(super) fn end_pushes(&mut self, locks: &mut Slab<Lock>, cx: &mut Context, node: NodeId) {
+    pub(super) fn end_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         cx.nodes.can_push.remove(node);
         for id in self.ids() {
             self.end_subscription(locks, cx, id, node);
@@ -161,7 +158,7 @@ impl KeyQueues {
     /// A node no longer reports releases of this key. The locks that need its messages try again after a pause.
     pub(super) fn end_subscription(
         &mut self,
-        locks: &mut Slab<Lock>,
+        locks: &mut Table,
         cx: &mut Context,
         id: Id,
         node: NodeId,
@@ -170,13 +167,13 @@ impl KeyQueues {
         if queue.is_some_and(|queue| queue.pushed_by.remove(node)) {
             for lock in self.listeners(id) {
                 self.update_pushed_by(locks, lock);
-                locks.with(lock, |lock| lock.on_unsubscribed(cx, node));
+                locks.acquiring(lock, |lock| lock.on_unsubscribed(cx, node));
             }
         }
     }
 
     /// Ends subscriptions that were not needed for a while, unless a lock needs them again.
-    pub(super) fn on_timeout(&mut self, locks: &Slab<Lock>, cx: &mut Context) {
+    pub(super) fn on_timeout(&mut self, locks: &Table, cx: &mut Context) {
         while let Some(id) = self.queues.pop_due(cx.now) {
             if self.needs_messages(locks, id) {
                 continue;
@@ -192,7 +189,7 @@ impl KeyQueues {
     }
 
     /// Keeps an unused subscription for a while, because the next lock may soon want the key.
-    pub(super) fn keep_subscription(&mut self, locks: &Slab<Lock>, cx: &Context, id: Id) {
+    pub(super) fn keep_subscription(&mut self, locks: &Table, cx: &Context, id: Id) {
         if !self.needs_messages(locks, id) && !self.queues.has_timer(id) {
             let idle_until = cx.now + cx.config.timing.idle_subscription;
             self.queues.set_timer(id, idle_until);
@@ -200,11 +197,11 @@ impl KeyQueues {
     }
 
     /// Whether a lock waits for messages about this key.
-    fn needs_messages(&self, locks: &Slab<Lock>, id: Id) -> bool {
+    fn needs_messages(&self, locks: &Table, id: Id) -> bool {
         let Some(queue) = self.get(id) else {
             return false;
         };
-        let front = queue.front.and_then(|front| locks.get(front));
-        front.is_some_and(|front| !front.is_held()) || queue.has_waiters()
+        let front = queue.front.and_then(|front| locks.acquisition(front));
+        front.is_some() || queue.has_waiters()
     }
 }

@@ -46,9 +46,9 @@ pub const ALL: &[Fault] = &[
     },
     Fault {
         name: "no timer reports the end of a lease",
-        file: "core/src/lock/mod.rs",
-        old: "State::Held(lease) => lease.lost_at.min(lease.renew_at),",
-        new: "State::Held(lease) if lease.renew_at < lease.lost_at => lease.renew_at, State::Held(_) => Instant::NEVER,",
+        file: "core/src/lock/lease.rs",
+        old: "self.lost_at.min(self.renew_at)",
+        new: "if self.renew_at < self.lost_at { self.renew_at } else { Instant::NEVER }",
         noticed: &[("majority-down", "I12, losses are reported in time")],
     },
     Fault {

@@ -1,0 +1,193 @@
+//! Stores the locks of a client, and finds them by their ids and keys.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::keys::{Keys, crc16};
+use crate::lock::acquire::Acquisition;
+use crate::lock::context::Context;
+use crate::lock::lease::Lease;
+use crate::request::AcquireRequest;
+use crate::util::slab::{Id, Slab};
+
+/// All locks of a client, with a timer for each.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Table {
+    pub(super) entries: Slab<TableEntry>,
+    /// Apart from the entries, because an acquisition is twice as large as a lease, and most of them end soon.
+    acquisitions: Slab<Acquisition>,
+    /// Locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so that a lock
+    /// allocates nothing.
+    alone: BTreeMap<u8, Vec<(u8, Id)>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct TableEntry {
+    stage: Stage,
+    position: Position,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each lock"
+)]
+enum Stage {
+    /// With its name in [`Table::acquisitions`].
+    Acquiring(Id),
+    Granted(Lease),
+}
+
+/// Where a lock stands among the locks of this client that want the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Position {
+    /// No other lock wants the key, which has this checksum. So the key needs no queue yet.
+    Alone([u8; 2]),
+    InQueue(Id),
+    /// It waits for no other lock, and no other lock waits for it.
+    Outside,
+}
+
+/// A lock in one of its phases.
+pub(super) enum Lock<'a> {
+    Acquiring(&'a mut Acquisition),
+    Held(&'a mut Lease),
+    /// The caller knows of the loss, but has not released the lock yet.
+    Lost(&'a mut Lease),
+}
+
+impl Table {
+    pub(super) fn new() -> Self {
+        Self {
+            entries: Slab::new(),
+            acquisitions: Slab::new(),
+            alone: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a lock. Also returns whether it is alone: its key has no queue, and no key with the same checksum is alone.
+    pub(super) fn insert(
+        &mut self,
+        request: AcquireRequest,
+        has_queue: bool,
+        cx: &Context,
+    ) -> (Id, bool) {
+        let mut position = Position::Outside;
+        let id = self.entries.insert(|id| {
+            if !has_queue && !request.keys.are_several() {
+                let [high, low] = crc16(0, request.keys.first()).to_be_bytes();
+                let similar = self.alone.entry(high).or_default();
+                if similar.iter().all(|(other, _)| *other != low) {
+                    similar.push((low, id));
+                    position = Position::Alone([high, low]);
+                }
+            }
+            let acquisition = self
+                .acquisitions
+                .insert(|_| Acquisition::new(id, request, cx));
+            TableEntry {
+                stage: Stage::Acquiring(acquisition),
+                position,
+            }
+        });
+        (id, position != Position::Outside)
+    }
+
+    /// Lets a lock act, and then sets its timer. `None` if the lock has ended.
+    pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
+        let (result, deadline) = match &mut self.entries.get_mut(id)?.stage {
+            Stage::Acquiring(name) => {
+                let acquisition = self.acquisitions.get_mut(*name)?;
+                (
+                    act(Lock::Acquiring(acquisition)),
+                    acquisition.next_deadline(),
+                )
+            }
+            Stage::Granted(lease) if lease.is_held => {
+                (act(Lock::Held(lease)), lease.next_deadline())
+            }
+            Stage::Granted(lease) => return Some(act(Lock::Lost(lease))),
+        };
+        self.entries.set_timer(id, deadline);
+        Some(result)
+    }
+
+    /// Lets a lock act if it is not granted yet.
+    pub(super) fn acquiring<T>(
+        &mut self,
+        id: Id,
+        act: impl FnOnce(&mut Acquisition) -> T,
+    ) -> Option<T> {
+        self.with(id, |lock| match lock {
+            Lock::Acquiring(acquisition) => Some(act(acquisition)),
+            Lock::Held(_) | Lock::Lost(_) => None,
+        })?
+    }
+
+    /// The acquisition of a lock that is not granted yet.
+    pub(super) fn acquisition(&self, id: Id) -> Option<&Acquisition> {
+        match self.entries.get(id)?.stage {
+            Stage::Acquiring(name) => self.acquisitions.get(name),
+            Stage::Granted(_) => None,
+        }
+    }
+
+    /// The lease of a lock that is held or lost.
+    pub(super) fn lease(&self, id: Id) -> Option<&Lease> {
+        match &self.entries.get(id)?.stage {
+            Stage::Acquiring(_) => None,
+            Stage::Granted(lease) => Some(lease),
+        }
+    }
+
+    /// Replaces the acquisition of a lock by its lease.
+    pub(super) fn grant(&mut self, id: Id, lease: Lease) {
+        self.entries.set_timer(id, lease.next_deadline());
+        if let Some(entry) = self.entries.get_mut(id)
+            && let Stage::Acquiring(name) = entry.stage
+        {
+            self.acquisitions.remove(name);
+            entry.stage = Stage::Granted(lease);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: Id) {
+        self.set_queue(id, None);
+        if let Some(Stage::Acquiring(name)) = self.entries.get(id).map(|entry| &entry.stage) {
+            self.acquisitions.remove(*name);
+        }
+        self.entries.remove(id);
+    }
+
+    /// The lock that is alone with this key.
+    pub(super) fn alone_with(&self, key: &[u8]) -> Option<Id> {
+        let [high, low] = crc16(0, key).to_be_bytes();
+        let (_, id) = *self.alone.get(&high)?.iter().find(|(it, _)| *it == low)?;
+        let keys: &Keys = match self.lease(id) {
+            Some(lease) => &lease.keys,
+            None => &self.acquisition(id)?.request.keys,
+        };
+        (keys.first() == key).then_some(id)
+    }
+
+    /// The key queue of a lock.
+    pub(super) fn queue(&self, id: Id) -> Option<Id> {
+        match self.entries.get(id)?.position {
+            Position::InQueue(queue) => Some(queue),
+            Position::Alone(_) | Position::Outside => None,
+        }
+    }
+
+    /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more.
+    pub(super) fn set_queue(&mut self, id: Id, queue: Option<Id>) {
+        let Some(entry) = self.entries.get_mut(id) else {
+            return;
+        };
+        if let Position::Alone([high, low]) = entry.position
+            && let Some(similar) = self.alone.get_mut(&high)
+        {
+            similar.retain(|(other, _)| *other != low);
+        }
+        entry.position = queue.map_or(Position::Outside, Position::InQueue);
+    }
+}
