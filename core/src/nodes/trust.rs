@@ -9,7 +9,7 @@ use super::clock::ServerClock;
 use super::id::{NodeId, NodeSet};
 use super::problem::Problem;
 use super::quarantine::{ARMED_KEY, QuarantineCause, RestartCheck, young_for};
-use super::server_info::ClockSample;
+use super::server_info::{ClockSample, ServerInfo};
 use super::{Nodes, Trust, put};
 use crate::config::Config;
 use crate::lock::fairness::Fairness;
@@ -70,23 +70,29 @@ impl Nodes {
         if let Some(sample) = info.clock {
             self.on_clock(now, config, node, sample);
         }
-        match (check, info.uptime, info.run_id) {
-            _ if let Some(error) = &info.cannot_run_scripts => {
-                let problem = Problem::NeedsScripts(error.message().into());
-                self.set_trust(node, Trust::Refused(problem));
+        match missing_right(config, &info) {
+            Some(problem) => self.set_trust(node, Trust::Refused(problem)),
+            None => self.check_restart(now, config, (node, &info), commands),
+        }
+        let mut changed = NodeSet::EMPTY;
+        if check != RestartCheck::Off {
+            for (node, by) in self.take_apart(config.max_ttl.as_duration() / 4) {
+                self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
+                changed.insert(node);
             }
-            _ if config.fencing == Fencing::On
-                && let Some(error) = &info.cannot_count =>
-            {
-                let problem = Problem::CannotCount(error.message().into());
-                self.set_trust(node, Trust::Refused(problem));
-            }
-            _ if config.replication.is_some()
-                && let Some(error) = &info.cannot_wait =>
-            {
-                let problem = Problem::CannotWait(error.message().into());
-                self.set_trust(node, Trust::Refused(problem));
-            }
+        }
+        changed
+    }
+
+    /// Lets a node vote if its server can't have lost locks that are still held.
+    fn check_restart(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        (node, info): (NodeId, &ServerInfo),
+        commands: &mut VecDeque<Command>,
+    ) {
+        match (config.restart_check, info.uptime, info.run_id) {
             (RestartCheck::Off, _, _) => {}
             (RestartCheck::Uptime, _, _) if info.first_incarnation => self.trust_again(now, node),
             (RestartCheck::Uptime, Some(uptime), _) => {
@@ -105,14 +111,6 @@ impl Nodes {
                 self.set_trust(node, Trust::Refused(Problem::NeedsInfo(words.into())));
             }
         }
-        let mut changed = NodeSet::EMPTY;
-        if check != RestartCheck::Off {
-            for (node, by) in self.take_apart(config.max_ttl.as_duration() / 4) {
-                self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
-                changed.insert(node);
-            }
-        }
-        changed
     }
 
     /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more.
@@ -251,6 +249,19 @@ impl Nodes {
     fn refuse(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
         self.set_trust(node, Trust::Refused(problem));
         self.timers.set(node.index(), ask_again_at);
+    }
+}
+
+/// The first right that the client needs and the server has refused in the handshake.
+fn missing_right(config: &Config, info: &ServerInfo) -> Option<Problem> {
+    if let Some(error) = &info.cannot_run_scripts {
+        Some(Problem::NeedsScripts(error.message().into()))
+    } else if let (Some(error), Fencing::On) = (&info.cannot_count, config.fencing) {
+        Some(Problem::CannotCount(error.message().into()))
+    } else if let (Some(error), Some(_)) = (&info.cannot_wait, config.replication) {
+        Some(Problem::CannotWait(error.message().into()))
+    } else {
+        None
     }
 }
 
