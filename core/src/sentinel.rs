@@ -53,12 +53,12 @@ pub struct Sentinel {
     name: Box<str>,
     credentials: Option<Credentials>,
     decoder: Decoder,
-    expected: Expected,
+    expected: SentinelQuestion,
 }
 
 /// Which command the next reply answers.
 #[derive(Clone, Copy, Debug)]
-enum Expected {
+enum SentinelQuestion {
     Login,
     Address,
     Subscription,
@@ -89,7 +89,7 @@ impl Sentinel {
             name: name.into(),
             credentials: None,
             decoder: Decoder::new(LIMITS),
-            expected: Expected::Address,
+            expected: SentinelQuestion::Address,
         }
     }
 
@@ -97,7 +97,7 @@ impl Sentinel {
     #[must_use]
     pub fn with_credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
-        self.expected = Expected::Login;
+        self.expected = SentinelQuestion::Login;
         self
     }
 
@@ -120,16 +120,18 @@ impl Sentinel {
         let mut primary = None;
         while let Some(reply) = self.decoder.decode(input)? {
             let said = match (self.expected, reply.value()) {
-                (Expected::Login, Value::Error(line)) => {
+                (SentinelQuestion::Login, Value::Error(line)) => {
                     return Err(SentinelError::Refused(ServerError::new(line)));
                 }
-                (Expected::Login, _) => None,
-                (Expected::Address, reply) => Some(address(&self.name, reply)?),
-                (Expected::Subscription, reply) => switched(&self.name, reply)?,
+                (SentinelQuestion::Login, _) => None,
+                (SentinelQuestion::Address, reply) => Some(address(&self.name, reply)?),
+                (SentinelQuestion::Subscription, reply) => switched(&self.name, reply)?,
             };
             self.expected = match self.expected {
-                Expected::Login => Expected::Address,
-                Expected::Address | Expected::Subscription => Expected::Subscription,
+                SentinelQuestion::Login => SentinelQuestion::Address,
+                SentinelQuestion::Address | SentinelQuestion::Subscription => {
+                    SentinelQuestion::Subscription
+                }
             };
             primary = said.or(primary);
             let len = reply.len();

@@ -7,7 +7,7 @@ use crate::frame::Frame;
 use crate::limits::Limits;
 use crate::reply::Reply;
 use crate::scan::Scanner;
-use crate::tape::Node;
+use crate::tape::TapeEntry;
 
 /// Finds replies at the front of a buffer.
 ///
@@ -60,7 +60,7 @@ impl Decoder {
         let (len, nodes, root) = match single {
             Some(single) => (single.len, &[][..], single.node),
             None => match self.scanner.advance(input) {
-                Some(len) => (len, self.scanner.tape(), Node::NULL),
+                Some(len) => (len, self.scanner.tape(), TapeEntry::NULL),
                 None => return self.unfinished(),
             },
         };

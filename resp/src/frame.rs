@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::error::DecodeError;
 use crate::iter::Pairs;
 use crate::reply::Reply;
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
@@ -25,7 +25,7 @@ pub struct Frame {
 #[derive(Clone)]
 enum Content {
     /// A value from [`Scanner::tiny`](crate::scan::Scanner::tiny). Its bytes follow from the value.
-    Tiny(Node),
+    Tiny(TapeEntry),
     Short(Box<Short>),
     Long(Box<Long>),
 }
@@ -40,7 +40,7 @@ const SHORT_BYTES: usize = 78;
 #[derive(Clone)]
 struct Short {
     /// The nodes of the tape, and unused ones.
-    nodes: [Node; SHORT_NODES],
+    nodes: [TapeEntry; SHORT_NODES],
     count: u8,
     /// The bytes of the reply, and unused ones.
     bytes: [u8; SHORT_BYTES],
@@ -51,13 +51,13 @@ struct Short {
 struct Long {
     bytes: Bytes,
     /// The nodes of the tape. Empty if the reply is a single value, which is in `root`.
-    nodes: Box<[Node]>,
-    root: Node,
+    nodes: Box<[TapeEntry]>,
+    root: TapeEntry,
 }
 
 impl Frame {
     #[inline]
-    pub(crate) const fn tiny(node: Node) -> Self {
+    pub(crate) const fn tiny(node: TapeEntry) -> Self {
         Self {
             content: Content::Tiny(node),
         }
@@ -65,7 +65,7 @@ impl Frame {
 
     /// Takes the first `len` bytes of `input`, which `tape` describes.
     #[inline]
-    pub(crate) fn new(tape: &[Node], input: &mut BytesMut, len: usize) -> Self {
+    pub(crate) fn new(tape: &[TapeEntry], input: &mut BytesMut, len: usize) -> Self {
         let content = match Short::new(tape, input, len) {
             Some(short) => {
                 input.advance(len);
@@ -91,7 +91,7 @@ impl Frame {
             Content::Short(short) => {
                 let nodes = short.nodes.get(..usize::from(short.count));
                 let nodes = nodes.unwrap_or_default();
-                Reply::new(&short.bytes, usize::from(short.len), nodes, Node::NULL)
+                Reply::new(&short.bytes, usize::from(short.len), nodes, TapeEntry::NULL)
             }
             Content::Long(long) => {
                 Reply::new(&long.bytes, long.bytes.len(), &long.nodes, long.root)
@@ -132,12 +132,12 @@ impl Frame {
 impl Short {
     /// Copies the first `len` bytes of `input` and their tape, if they are short enough.
     #[inline]
-    fn new(tape: &[Node], input: &[u8], len: usize) -> Option<Box<Self>> {
+    fn new(tape: &[TapeEntry], input: &[u8], len: usize) -> Option<Box<Self>> {
         if tape.len() > SHORT_NODES || len > SHORT_BYTES {
             return None;
         }
         let mut short = Box::new(Self {
-            nodes: [Node::NULL; SHORT_NODES],
+            nodes: [TapeEntry::NULL; SHORT_NODES],
             count: u8::try_from(tape.len()).ok()?,
             bytes: [0; SHORT_BYTES],
             len: u8::try_from(len).ok()?,
@@ -168,10 +168,10 @@ fn copy_end(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
 }
 
 impl Long {
-    fn new(tape: &[Node], bytes: Bytes) -> Self {
+    fn new(tape: &[TapeEntry], bytes: Bytes) -> Self {
         let (nodes, root) = match tape {
             [root] => (Box::default(), *root),
-            nodes => (nodes.into(), Node::NULL),
+            nodes => (nodes.into(), TapeEntry::NULL),
         };
         Self { bytes, nodes, root }
     }
@@ -179,7 +179,7 @@ impl Long {
 
 /// The bytes of a tiny value. The null of RESP3 has the value 1, and that of RESP2 has 0.
 #[inline]
-fn tiny_bytes(node: Node) -> &'static [u8] {
+fn tiny_bytes(node: TapeEntry) -> &'static [u8] {
     const DIGITS: &[u8; 40] = b":0\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n:8\r\n:9\r\n";
     match (node.tag, node.value) {
         (Tag::Simple, _) => b"+OK\r\n",

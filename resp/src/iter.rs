@@ -6,7 +6,7 @@
 
 use core::iter::FusedIterator;
 
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
 /// The elements of an array, a set or a push.
@@ -14,7 +14,7 @@ use crate::value::Value;
 /// `Copy`, so a caller can look ahead with a copy.
 #[derive(Clone, Copy)]
 pub struct Items<'a> {
-    nodes: &'a [Node],
+    nodes: &'a [TapeEntry],
     frame: &'a [u8],
     left: u32,
 }
@@ -22,7 +22,7 @@ pub struct Items<'a> {
 impl<'a> Items<'a> {
     /// Iterates over the next `len` values of `nodes`.
     #[inline]
-    pub(crate) fn new(len: u32, nodes: &'a [Node], frame: &'a [u8]) -> Self {
+    pub(crate) fn new(len: u32, nodes: &'a [TapeEntry], frame: &'a [u8]) -> Self {
         Self {
             nodes,
             frame,
@@ -37,13 +37,13 @@ impl<'a> Items<'a> {
     }
 
     /// All remaining nodes, parents first, and the bytes to which they refer.
-    pub(crate) fn nodes(&self) -> (&'a [Node], &'a [u8]) {
+    pub(crate) fn nodes(&self) -> (&'a [TapeEntry], &'a [u8]) {
         (self.nodes, self.frame)
     }
 }
 
 /// The first attribute at the front of a tape, if there is one.
-pub(crate) fn attributes_of<'a>(nodes: &'a [Node], frame: &'a [u8]) -> Option<Pairs<'a>> {
+pub(crate) fn attributes_of<'a>(nodes: &'a [TapeEntry], frame: &'a [u8]) -> Option<Pairs<'a>> {
     let (node, rest) = nodes.split_first()?;
     if node.tag != Tag::Attribute {
         return None;

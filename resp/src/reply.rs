@@ -3,7 +3,7 @@
 use core::fmt;
 
 use crate::iter::{Pairs, attributes_of};
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
 /// A reply from [`Decoder::decode`](crate::Decoder::decode). Reading it neither allocates nor copies. Afterwards, remove
@@ -14,13 +14,18 @@ pub struct Reply<'a> {
     input: &'a [u8],
     len: usize,
     /// The nodes of the tape. Empty if the reply is a single value, which is in `root`.
-    nodes: &'a [Node],
-    root: Node,
+    nodes: &'a [TapeEntry],
+    root: TapeEntry,
 }
 
 impl<'a> Reply<'a> {
     #[inline]
-    pub(crate) fn new(input: &'a [u8], len: usize, nodes: &'a [Node], root: Node) -> Self {
+    pub(crate) fn new(
+        input: &'a [u8],
+        len: usize,
+        nodes: &'a [TapeEntry],
+        root: TapeEntry,
+    ) -> Self {
         Self {
             input,
             len,
@@ -74,7 +79,7 @@ impl<'a> Reply<'a> {
 
     /// All nodes of the reply, including its attributes, and the bytes to which they refer. There are none if the reply is a
     /// single value.
-    pub(crate) fn nodes(&self) -> (&'a [Node], &'a [u8]) {
+    pub(crate) fn nodes(&self) -> (&'a [TapeEntry], &'a [u8]) {
         (self.nodes, self.input)
     }
 
@@ -96,7 +101,7 @@ impl fmt::Debug for Reply<'_> {
 
 /// The value of a tape: its first node that is not an attribute.
 #[inline]
-pub(crate) fn root<'a>(mut nodes: &'a [Node], frame: &'a [u8]) -> Value<'a> {
+pub(crate) fn root<'a>(mut nodes: &'a [TapeEntry], frame: &'a [u8]) -> Value<'a> {
     while let Some((node, rest)) = nodes.split_first() {
         if node.tag != Tag::Attribute {
             return Value::new(*node, rest, frame);

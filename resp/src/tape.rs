@@ -45,20 +45,20 @@ impl Tag {
 /// | text | length of the text | position of the text in the frame |
 /// | integer, boolean, double | 0 | its bits |
 /// | array or map, complete | number of children | number of all nodes below it |
-/// | array or map, incomplete | number of children | see [`Node::opened`] |
+/// | array or map, incomplete | number of children | see [`TapeEntry::opened`] |
 ///
 /// The number of nodes below is stored, and not the index of the next sibling. So each part of a tape is a tape too.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Node {
+pub(crate) struct TapeEntry {
     pub(crate) value: u64,
     pub(crate) len: u32,
     pub(crate) tag: Tag,
 }
 
 // So a cache line has four nodes, and a tape needs at most 16 bytes for every 3 bytes received.
-const _: () = assert!(size_of::<Node>() == 16);
+const _: () = assert!(size_of::<TapeEntry>() == 16);
 
-impl Node {
+impl TapeEntry {
     pub(crate) const NULL: Self = Self::scalar(Tag::Null, 0);
 
     #[inline]

@@ -3,7 +3,7 @@
 use core::fmt;
 
 use crate::iter::{Items, Pairs};
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 
 /// One value of a reply. Texts refer to the bytes of the frame, and arrays and maps are iterators over its tape. So nothing
 /// is copied and no tree is built. A value is `Copy`, and as cheap as three slices.
@@ -171,7 +171,7 @@ impl<'a> Value<'a> {
         clippy::inline_always,
         reason = "if the caller matches on the value, inlining avoids building it"
     )]
-    pub(crate) fn new(node: Node, children: &'a [Node], frame: &'a [u8]) -> Self {
+    pub(crate) fn new(node: TapeEntry, children: &'a [TapeEntry], frame: &'a [u8]) -> Self {
         match node.tag {
             Tag::Null => Self::Null,
             Tag::Integer => Self::Integer(node.value.cast_signed()),
@@ -191,7 +191,7 @@ impl<'a> Value<'a> {
     }
 
     /// All nodes below this value, parents first, and the bytes to which they refer.
-    pub(crate) fn below(&self) -> (&'a [Node], &'a [u8]) {
+    pub(crate) fn below(&self) -> (&'a [TapeEntry], &'a [u8]) {
         match self {
             Self::Array(items) | Self::Push(items) | Self::Set(items) => items.nodes(),
             Self::Map(pairs) => pairs.items().nodes(),

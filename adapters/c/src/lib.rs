@@ -29,7 +29,7 @@ pub enum What {
 /// `struct quorlock_output`.
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
-pub struct Next {
+pub struct COutput {
     what: What,
     node: u32,
     conn: u64,
@@ -120,8 +120,8 @@ unsafe extern "C" fn quorlock_login(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_poll(client: &mut Client) -> Next {
-    let next = Next {
+extern "C" fn quorlock_poll(client: &mut Client) -> COutput {
+    let next = COutput {
         what: What::Other,
         node: 0,
         conn: NONE,
@@ -129,13 +129,13 @@ extern "C" fn quorlock_poll(client: &mut Client) -> Next {
         token: 0,
         at: NONE,
     };
-    let about = |what, conn: Conn| Next {
+    let about = |what, conn: Conn| COutput {
         what,
         node: u32::try_from(conn.node().index()).unwrap_or(u32::MAX),
         conn: conn.to_bits(),
         ..next
     };
-    let news = |what, lock: LockId| Next {
+    let news = |what, lock: LockId| COutput {
         what,
         lock: lock.to_bits(),
         ..next
@@ -144,7 +144,7 @@ extern "C" fn quorlock_poll(client: &mut Client) -> Next {
         Output::Connect(conn) => about(What::Connect, conn),
         Output::Disconnect(conn) => about(What::Disconnect, conn),
         Output::Write(conn) => about(What::Write, conn),
-        Output::Sleep(until) => Next {
+        Output::Sleep(until) => COutput {
             what: What::Sleep,
             at: until.map_or(NONE, Instant::as_nanos),
             ..next
@@ -152,18 +152,18 @@ extern "C" fn quorlock_poll(client: &mut Client) -> Next {
         // this output is optional
         Output::Probe(_) => next,
         Output::Event(event) => match event {
-            Event::Acquired(it) => Next {
+            Event::Acquired(it) => COutput {
                 token: it.token.map_or(0, quorlock_core::FencingToken::get),
                 at: it.valid_until.as_nanos(),
                 ..news(What::Acquired, it.lock)
             },
             Event::AcquireFailed(it) => news(What::AcquireFailed, it.lock),
-            Event::Lost(it) => Next {
+            Event::Lost(it) => COutput {
                 at: it.valid_until.as_nanos(),
                 ..news(What::Lost, it.lock)
             },
             Event::Released(it) => news(What::Released, it.lock),
-            Event::Closed(_) => Next {
+            Event::Closed(_) => COutput {
                 what: What::Closed,
                 ..next
             },

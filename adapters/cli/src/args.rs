@@ -29,7 +29,7 @@ use crate::deadline::TTL_MIN;
 #[command(name = "quorlock", version, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: Action,
 }
 
 impl Cli {
@@ -72,7 +72,7 @@ impl Cli {
 impl Cli {
     /// With `--key` or `--ticket` there is no KEY, so the first word belongs to the command.
     fn sorted(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
-        if let Command::Run(run) = &mut self.command {
+        if let Action::Run(run) = &mut self.command {
             if (!run.keys.is_empty() || run.ticket.is_some())
                 && let Some(first) = run.key.take()
             {
@@ -83,7 +83,7 @@ impl Cli {
                 run.ttl = Ttl::new(ticket.ttl()).unwrap_or(run.ttl);
             }
             if run.once {
-                run.wait = Some(Wait::Once);
+                run.wait = Some(WaitLimit::Once);
             }
             if run.command.is_empty() {
                 let error = "CMD is missing: quorlock run KEY CMD [ARGUMENT]..";
@@ -124,7 +124,7 @@ fn name_variable(
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum Action {
     /// Let nodes vote under --restart-check strict. For administrators.
     ///
     /// Run it once with --bootstrap for new servers, and without it to see which nodes vote.
@@ -286,7 +286,7 @@ pub(crate) struct VoteArgs {
     pub(crate) replicas: ReplicaArgs,
 }
 
-/// See [`Command::Arm`].
+/// See [`Action::Arm`].
 #[derive(Args, Debug)]
 pub(crate) struct ArmArgs {
     /// Let new nodes vote at once. Use it only if no client has held a lock on them for --max-ttl: the servers are new, or all
@@ -324,7 +324,7 @@ pub(crate) struct AskArgs {
     pub(crate) votes: VoteArgs,
 }
 
-/// See [`Command::List`].
+/// See [`Action::List`].
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     /// Show only names that match this pattern, in which * stands for any text.
@@ -335,7 +335,7 @@ pub(crate) struct ListArgs {
     pub(crate) ask: AskArgs,
 }
 
-/// See [`Command::Unlock`] and [`Command::Watch`].
+/// See [`Action::Unlock`] and [`Action::Watch`].
 #[derive(Args, Debug)]
 pub(crate) struct LockArgs {
     /// The name of the lock.
@@ -346,7 +346,7 @@ pub(crate) struct LockArgs {
     pub(crate) ask: AskArgs,
 }
 
-/// See [`Command::Status`].
+/// See [`Action::Status`].
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
     /// A lock: show who holds it on each node, and for how long. With shards, only the nodes of its shard are asked.
@@ -357,7 +357,7 @@ pub(crate) struct StatusArgs {
     pub(crate) ask: AskArgs,
 }
 
-/// See [`Command::Run`].
+/// See [`Action::Run`].
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
     /// Start N lock nodes inside this process, to try things out.
@@ -376,7 +376,7 @@ pub(crate) struct RunArgs {
     /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every, the default also
     /// covers the time for which another host runs CMD.
     #[arg(long, short, value_parser = wait)]
-    wait: Option<Wait>,
+    wait: Option<WaitLimit>,
 
     /// Try once, like --wait 0.
     #[arg(long = "nonblock", short = 'n', conflicts_with = "wait")]
@@ -473,8 +473,9 @@ impl RunArgs {
     }
 
     /// How long to wait for the lock.
-    pub(crate) fn wait(&self) -> Wait {
-        self.wait.unwrap_or(Wait::Within(Duration::from_mins(1)))
+    pub(crate) fn wait(&self) -> WaitLimit {
+        self.wait
+            .unwrap_or(WaitLimit::Within(Duration::from_mins(1)))
     }
 
     /// How long other hosts may not run CMD after it has started here, if it succeeds.
@@ -534,13 +535,13 @@ pub(crate) enum Background {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wait {
+pub(crate) enum WaitLimit {
     Forever,
     Once,
     Within(Duration),
 }
 
-impl Wait {
+impl WaitLimit {
     /// The argument for `acquire_within`.
     pub(crate) const fn patience(self) -> Duration {
         match self {
@@ -626,9 +627,9 @@ fn ticket(text: &str) -> Result<Ticket, String> {
     Ok(ticket)
 }
 
-fn wait(text: &str) -> Result<Wait, String> {
+fn wait(text: &str) -> Result<WaitLimit, String> {
     if text == "forever" {
-        return Ok(Wait::Forever);
+        return Ok(WaitLimit::Forever);
     }
     let seconds = text.parse().ok();
     let span = match seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()) {
@@ -636,9 +637,9 @@ fn wait(text: &str) -> Result<Wait, String> {
         None => duration(text)?,
     };
     Ok(if span.is_zero() {
-        Wait::Once
+        WaitLimit::Once
     } else {
-        Wait::Within(span)
+        WaitLimit::Within(span)
     })
 }
 
@@ -652,7 +653,7 @@ mod tests {
         let line = ["quorlock", "run"].iter().chain(arguments);
         match Cli::try_parse_from(line) {
             Ok(Cli {
-                command: Command::Run(run),
+                command: Action::Run(run),
             }) => Ok(run),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
@@ -668,7 +669,7 @@ mod tests {
         assert_eq!(run.votes.fencing, Fencing::On);
         assert!(!run.votes.fair);
         assert_eq!(run.ttl.as_millis(), 10_000);
-        assert_eq!(run.wait(), Wait::Within(Duration::from_mins(1)));
+        assert_eq!(run.wait(), WaitLimit::Within(Duration::from_mins(1)));
         assert_eq!(run.kill_after, Duration::from_secs(5));
         assert_eq!(run.command, ["true"]);
         assert!(run.nodes.nodes.is_empty() && run.embedded.is_none() && !run.quiet && !run.json);
@@ -706,7 +707,7 @@ mod tests {
         assert_eq!(run.nodes.nodes, ["redis://a", "redis://b"]);
         assert_eq!(run.votes.quorum, Quorum::Votes(2));
         assert_eq!(run.ttl.as_millis(), 90_000);
-        assert_eq!(run.wait(), Wait::Forever);
+        assert_eq!(run.wait(), WaitLimit::Forever);
         assert_eq!(run.kill_after, Duration::ZERO);
         assert!(run.quiet && run.json && run.verbose == 2);
         assert!(run.nodes.accept_eviction && run.votes.fair);
@@ -719,15 +720,15 @@ mod tests {
         assert_eq!(always.done_for(), None);
         assert_eq!(
             parse(&["-w", "0.5", "k", "--", "x"]).unwrap().wait(),
-            Wait::Within(Duration::from_millis(500))
+            WaitLimit::Within(Duration::from_millis(500))
         );
         assert_eq!(
             parse(&["--wait", "0", "k", "--", "x"]).unwrap().wait(),
-            Wait::Once
+            WaitLimit::Once
         );
         assert_eq!(
             parse(&["--wait", "0s", "k", "--", "x"]).unwrap().wait(),
-            Wait::Once
+            WaitLimit::Once
         );
     }
 

@@ -16,9 +16,9 @@ use serde::Serialize;
 
 use crate::args::ArmArgs;
 use crate::client::block_on;
-use crate::connection::{Connection, Settings, ask_all};
+use crate::connection::{AdminConnection, Settings, ask_all};
 use crate::exit::{Exit, Failed};
-use crate::nodes::Group;
+use crate::nodes::NodeGroup;
 use crate::report::Millis;
 
 /// The result for one node.
@@ -26,12 +26,12 @@ use crate::report::Millis;
 pub(crate) struct Armed {
     node: String,
     #[serde(flatten)]
-    outcome: Outcome,
+    outcome: ArmOutcome,
 }
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
-enum Outcome {
+enum ArmOutcome {
     /// The node can't be reached, or refuses the client.
     Failed {
         error: String,
@@ -62,7 +62,7 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
     if args.nodes.cluster {
         return Err(Failed::usage(ConfigError::ClusterStrict));
     }
-    let groups = Group::all(&args.nodes)?;
+    let groups = NodeGroup::all(&args.nodes)?;
     // a server may vote once in each shard, but not twice in one group
     let is_one_group = groups.len() == 1;
     let mut nodes = Vec::new();
@@ -89,7 +89,7 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
             known.push((run_id, node.clone()));
             Ok(outcome)
         });
-        let failed = |error: io::Error| Outcome::Failed {
+        let failed = |error: io::Error| ArmOutcome::Failed {
             error: error.to_string(),
         };
         let outcome = outcome.unwrap_or_else(failed);
@@ -101,10 +101,10 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
 
 /// Sends the same script as a client does when it connects. Clients never set `bootstrap`.
 async fn ask(
-    mut connection: Connection,
+    mut connection: AdminConnection,
     max_ttl: Ttl,
     bootstrap: bool,
-) -> io::Result<(RunId, Outcome)> {
+) -> io::Result<(RunId, ArmOutcome)> {
     let info = connection.info();
     let Some(run_id) = info.run_id else {
         let error = match &info.refusal {
@@ -133,12 +133,12 @@ async fn ask(
     };
     let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
     let outcome = match answer {
-        ArmReply::Armed => Outcome::Votes,
-        ArmReply::OtherMaxTtl(node) => Outcome::OtherMaxTtl {
+        ArmReply::Armed => ArmOutcome::Votes,
+        ArmReply::OtherMaxTtl(node) => ArmOutcome::OtherMaxTtl {
             node: Millis(Duration::from_millis(node)),
             ours: Millis(max_ttl.as_duration()),
         },
-        ArmReply::Quarantined(left) => Outcome::Quarantined {
+        ArmReply::Quarantined(left) => ArmOutcome::Quarantined {
             left: Millis(left),
             is_too_late: bootstrap,
         },
@@ -150,10 +150,10 @@ fn exit_of(nodes: &[Armed]) -> Exit {
     let failed = |node: &Armed| {
         matches!(
             node.outcome,
-            Outcome::Failed { .. } | Outcome::OtherMaxTtl { .. }
+            ArmOutcome::Failed { .. } | ArmOutcome::OtherMaxTtl { .. }
         )
     };
-    let quarantined = |node: &Armed| matches!(node.outcome, Outcome::Quarantined { .. });
+    let quarantined = |node: &Armed| matches!(node.outcome, ArmOutcome::Quarantined { .. });
     if nodes.iter().any(failed) {
         Exit::UNAVAILABLE
     } else if nodes.iter().any(quarantined) {
@@ -167,8 +167,8 @@ impl fmt::Display for Armed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.node)?;
         match &self.outcome {
-            Outcome::Failed { error } => write!(f, "not armed: {error}"),
-            Outcome::OtherMaxTtl {
+            ArmOutcome::Failed { error } => write!(f, "not armed: {error}"),
+            ArmOutcome::OtherMaxTtl {
                 node: Millis(node),
                 ours: Millis(ours),
             } => write!(
@@ -178,7 +178,7 @@ impl fmt::Display for Armed {
                  delete the key {} on this node, and arm it with --bootstrap",
                 String::from_utf8_lossy(ARMED_KEY)
             ),
-            Outcome::Quarantined {
+            ArmOutcome::Quarantined {
                 left: Millis(left),
                 is_too_late,
             } => {
@@ -192,7 +192,7 @@ impl fmt::Display for Armed {
                 }
                 Ok(())
             }
-            Outcome::Votes => f.write_str("armed, and votes"),
+            ArmOutcome::Votes => f.write_str("armed, and votes"),
         }
     }
 }

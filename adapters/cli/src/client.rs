@@ -12,7 +12,7 @@ use quorlock_tokio::{
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{GroupKeys, PasswordFile, tls};
-use crate::report::{Line, NodeLine, Report};
+use crate::report::{NodeLine, Report, RunEvent};
 
 /// If the end of a quarantine moves by more than this, it is a new quarantine.
 const NEW_QUARANTINE: Duration = Duration::from_secs(1);
@@ -199,7 +199,7 @@ async fn report_nodes(mut watch: NodeWatch, report: Report) {
             let now = Told::of(node);
             let is_connecting = node.problem == Some(Problem::Connecting);
             if !is_connecting && now.differs(told) {
-                report.say(&Line::Node(NodeLine::new(node)));
+                report.say(&RunEvent::Node(NodeLine::new(node)));
                 *told = now;
             }
         }

@@ -27,7 +27,7 @@ pub(crate) struct Settings {
 }
 
 /// A connection after its handshake.
-pub(crate) struct Connection {
+pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     session: Session<()>,
     opened: Monotonic,
@@ -40,7 +40,7 @@ pub(crate) struct Connection {
 pub(crate) async fn ask_all<T, F>(
     nodes: impl Iterator<Item = io::Result<NodeUrl>>,
     settings: Settings,
-    ask: impl Fn(Connection) -> F + Clone + Send + 'static,
+    ask: impl Fn(AdminConnection) -> F + Clone + Send + 'static,
 ) -> Vec<io::Result<T>>
 where
     T: Send + 'static,
@@ -49,7 +49,7 @@ where
     let start = |node: io::Result<NodeUrl>| {
         let ask = ask.clone();
         tokio::spawn(async move {
-            let connection = Connection::open(node?, settings).await?;
+            let connection = AdminConnection::open(node?, settings).await?;
             ask(connection).await
         })
     };
@@ -67,7 +67,7 @@ async fn within<T>(patience: Duration, work: impl Future<Output = io::Result<T>>
     timeout(patience, work).await.map_err(no_answer)?
 }
 
-impl Connection {
+impl AdminConnection {
     /// Connects and does the handshake.
     ///
     /// # Errors

@@ -122,13 +122,13 @@ impl Rule {
 
 /// Waits for files, but not beyond a moment of the shared clock.
 #[derive(Debug)]
-pub(crate) struct Alarm {
+pub(crate) struct DeadlinePoll {
     /// Fires on time even if the machine was suspended. A timeout of `poll` does not.
     #[cfg(target_os = "linux")]
     timer: OwnedFd,
 }
 
-impl Alarm {
+impl DeadlinePoll {
     /// # Errors
     /// The process has no file descriptor left.
     #[cfg(target_os = "linux")]

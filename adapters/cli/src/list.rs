@@ -10,9 +10,9 @@ use quorlock_tokio::{Holder, Owner};
 
 use crate::args::ListArgs;
 use crate::client::block_on;
-use crate::connection::Connection;
+use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
-use crate::nodes::Group;
+use crate::nodes::NodeGroup;
 use crate::observer::{KeyLine, Observer, text};
 use crate::report::complain;
 
@@ -27,7 +27,7 @@ const AT_ONCE: usize = 1_000;
 /// # Errors
 /// There are no nodes, or the configuration is not valid.
 pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
-    let groups = Group::all(&args.ask.nodes)?;
+    let groups = NodeGroup::all(&args.ask.nodes)?;
     block_on(async {
         let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
         for group in groups {
@@ -86,7 +86,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
 }
 
 /// The keys of a node that have an owner as their value.
-async fn locks_of(mut node: Connection, pattern: Bytes) -> io::Result<Vec<Bytes>> {
+async fn locks_of(mut node: AdminConnection, pattern: Bytes) -> io::Result<Vec<Bytes>> {
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
     loop {

@@ -37,7 +37,7 @@ mod watch;
 
 use std::process::ExitCode;
 
-use crate::args::{Cli, Command, LockArgs, StatusArgs};
+use crate::args::{Action, Cli, LockArgs, StatusArgs};
 use crate::exit::Exit;
 
 fn main() -> ExitCode {
@@ -46,16 +46,16 @@ fn main() -> ExitCode {
     }
     let exit = match Cli::read(std::env::args_os()) {
         Ok(Cli { command }) => match command {
-            Command::Arm(args) => report::answer(arm::arm(&args), args.json),
-            Command::Run(args) => run::run(&args),
-            Command::List(args) => report::answer(list::list(&args), args.ask.json),
-            Command::Status(StatusArgs { key, ask }) => {
+            Action::Arm(args) => report::answer(arm::arm(&args), args.json),
+            Action::Run(args) => run::run(&args),
+            Action::List(args) => report::answer(list::list(&args), args.ask.json),
+            Action::Status(StatusArgs { key, ask }) => {
                 report::answer(status::status(&ask, key.as_deref(), false), ask.json)
             }
-            Command::Unlock(LockArgs { key, ask }) => {
+            Action::Unlock(LockArgs { key, ask }) => {
                 report::answer(status::status(&ask, Some(&key), true), ask.json)
             }
-            Command::Watch(args) => watch::watch(&args),
+            Action::Watch(args) => watch::watch(&args),
         },
         Err(error) => {
             // if this fails, there is no other place for the error

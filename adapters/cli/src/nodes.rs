@@ -27,7 +27,7 @@ const CUT: &str = "write a comma in a password as %2C and a space as %20, becaus
 
 /// Nodes that vote together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Group {
+pub(crate) struct NodeGroup {
     /// The name of the shard; `None` without shards.
     pub(crate) shard: Option<String>,
     pub(crate) urls: Vec<String>,
@@ -36,11 +36,11 @@ pub(crate) struct Group {
 /// Some keys, and the nodes that vote on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupKeys {
-    pub(crate) group: Group,
+    pub(crate) group: NodeGroup,
     pub(crate) keys: Vec<Bytes>,
 }
 
-impl Group {
+impl NodeGroup {
     /// The nodes that vote on a key.
     ///
     /// # Errors
@@ -109,11 +109,11 @@ impl GroupKeys {
     /// Assigns the keys to their groups.
     ///
     /// # Errors
-    /// See [`Group::of_key`].
+    /// See [`NodeGroup::of_key`].
     pub(crate) fn of(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
         let mut all: Vec<Self> = Vec::new();
         for key in keys.iter() {
-            let group = Group::of_key(args, key)?;
+            let group = NodeGroup::of_key(args, key)?;
             match all.iter_mut().find(|it| it.group == group) {
                 Some(it) => it.keys.push(key.clone()),
                 None => all.push(Self {
@@ -130,7 +130,7 @@ impl GroupKeys {
 ///
 /// # Errors
 /// The system has no thread or port left.
-pub(crate) fn embedded(count: u8) -> Result<(Group, Vec<Server>), Failed> {
+pub(crate) fn embedded(count: u8) -> Result<(NodeGroup, Vec<Server>), Failed> {
     let start = |_| Server::start(Config::default(), "127.0.0.1:0");
     let servers: Vec<Server> = (0..count)
         .map(start)
@@ -138,7 +138,7 @@ pub(crate) fn embedded(count: u8) -> Result<(Group, Vec<Server>), Failed> {
         .map_err(|error| Failed::system("an embedded node can't be started", error))?;
     let url = |server: &Server| format!("redis://{}", server.address());
     let urls = servers.iter().map(url).collect();
-    Ok((Group::only(urls), servers))
+    Ok((NodeGroup::only(urls), servers))
 }
 
 /// The file of `--password-file`, and the user of `--user`.
@@ -199,7 +199,7 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
 }
 
 /// The shards, if there are any. The command line takes precedence over the environment.
-fn shards(args: &NodeArgs) -> Result<Vec<Group>, Failed> {
+fn shards(args: &NodeArgs) -> Result<Vec<NodeGroup>, Failed> {
     if !args.nodes.is_empty() || args.cluster {
         return Ok(Vec::new());
     }
@@ -213,8 +213,8 @@ fn shards(args: &NodeArgs) -> Result<Vec<Group>, Failed> {
 }
 
 /// The shards of the command line or, if it has none, of the environment.
-fn parse_shards(given: &[String]) -> Result<Vec<Group>, Failed> {
-    let (source, shards): (_, Result<Vec<Group>, _>) = if given.is_empty() {
+fn parse_shards(given: &[String]) -> Result<Vec<NodeGroup>, Failed> {
+    let (source, shards): (_, Result<Vec<NodeGroup>, _>) = if given.is_empty() {
         let text = variable(SHARDS)?;
         (SHARDS, text.split_whitespace().map(str::parse).collect())
     } else {
@@ -230,7 +230,7 @@ fn parse_shards(given: &[String]) -> Result<Vec<Group>, Failed> {
     }
 }
 
-impl FromStr for Group {
+impl FromStr for NodeGroup {
     type Err = &'static str;
 
     /// Parses `NAME=URL[,URL]..`. The error does not contain the text, because that may have a password.
@@ -336,16 +336,16 @@ mod tests {
         assert!(cut("unix:///a?pass=pass,word") && cut("/a?pass=pass,word&db=1 redis://b"));
         assert!(cut("redis+sentinel://a/b?sentinel_password=pass,word"));
         assert!(!cut("unix:///a?pass=word,redis://b,c unix:///d?db=1,e"));
-        assert!("eu=redis://:pa/ss,word@a".parse::<Group>().is_err());
+        assert!("eu=redis://:pa/ss,word@a".parse::<NodeGroup>().is_err());
     }
 
     #[test]
     fn a_shard_is_a_name_and_nodes() {
-        let eu: Group = "eu=redis://a,unix:///b?db=1".parse().unwrap();
+        let eu: NodeGroup = "eu=redis://a,unix:///b?db=1".parse().unwrap();
         assert_eq!(eu.shard.as_deref(), Some("eu"));
         assert_eq!(eu.urls, ["redis://a", "unix:///b?db=1"]);
         for wrong in ["", "eu", "=redis://a", "eu=", "eu=redis://a,,redis://b"] {
-            let error = wrong.parse::<Group>().unwrap_err();
+            let error = wrong.parse::<NodeGroup>().unwrap_err();
             assert_eq!(error, "write a shard as NAME=URL[,URL]..", "{wrong}");
         }
     }

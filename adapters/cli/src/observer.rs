@@ -15,9 +15,9 @@ use tokio::time::timeout;
 
 use crate::args::AskArgs;
 use crate::client::{builder, start};
-use crate::connection::{Connection, Settings, ask_all};
+use crate::connection::{AdminConnection, Settings, ask_all};
 use crate::exit::Failed;
-use crate::nodes::Group;
+use crate::nodes::NodeGroup;
 use crate::report::{KeyNames, Millis, span};
 
 /// How many digits of an owner tell one client from another.
@@ -86,7 +86,7 @@ impl Observer {
     ///
     /// # Errors
     /// The configuration is not valid.
-    pub(crate) async fn start(args: &AskArgs, group: &Group) -> Result<Self, Failed> {
+    pub(crate) async fn start(args: &AskArgs, group: &NodeGroup) -> Result<Self, Failed> {
         // most of the time is needed to connect
         let patience = (args.wait / 4).max(Duration::from_millis(2));
         let timing = Timing {
@@ -170,7 +170,7 @@ impl Observer {
     /// nodes.
     pub(crate) async fn ask_all<T, F>(
         &self,
-        ask: impl Fn(Connection) -> F + Clone + Send + 'static,
+        ask: impl Fn(AdminConnection) -> F + Clone + Send + 'static,
     ) -> Vec<(String, io::Result<T>)>
     where
         T: Send + 'static,
@@ -210,7 +210,7 @@ impl Observer {
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.
-async fn clients(node: &mut Connection) -> io::Result<HashMap<String, String>> {
+async fn clients(node: &mut AdminConnection) -> io::Result<HashMap<String, String>> {
     node.call(&[b"CLIENT", b"LIST"], |reply| {
         let (Value::Bulk(list) | Value::Verbatim { text: list, .. }) = reply else {
             return HashMap::new();

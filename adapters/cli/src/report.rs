@@ -22,7 +22,7 @@ use crate::exit::{Exit, Failed};
 /// A line of `quorlock run`. In JSON, `event` is the name of the variant.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub(crate) enum Line {
+pub(crate) enum RunEvent {
     Acquired(AcquiredLine),
     DoneElsewhere(DoneLine),
     Failed(Failed),
@@ -327,12 +327,14 @@ impl Report {
     }
 
     /// Queues a line. With `--quiet`, it drops lines that report neither a problem nor a reason for waiting.
-    pub(crate) fn say(&self, line: &Line) {
+    pub(crate) fn say(&self, line: &RunEvent) {
         let is_said = match line {
-            Line::Failed(_) | Line::Lost(_) | Line::Unkillable(_) => true,
-            Line::LeftRunning(left) => !self.quiet || left.lock_is_kept,
-            Line::Node(node) => !self.quiet || node.state == Readiness::Quarantined,
-            Line::Acquired(_) | Line::DoneElsewhere(_) | Line::Released(_) => !self.quiet,
+            RunEvent::Failed(_) | RunEvent::Lost(_) | RunEvent::Unkillable(_) => true,
+            RunEvent::LeftRunning(left) => !self.quiet || left.lock_is_kept,
+            RunEvent::Node(node) => !self.quiet || node.state == Readiness::Quarantined,
+            RunEvent::Acquired(_) | RunEvent::DoneElsewhere(_) | RunEvent::Released(_) => {
+                !self.quiet
+            }
         };
         if !is_said {
             return;
@@ -434,7 +436,7 @@ impl Display for KeyNames {
     }
 }
 
-impl Display for Line {
+impl Display for RunEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Acquired(acquired) => acquired.fmt(f),
@@ -595,8 +597,8 @@ mod tests {
         KeyNames(Keys::new(keys.iter().copied()).unwrap())
     }
 
-    fn acquired() -> Line {
-        Line::Acquired(AcquiredLine {
+    fn acquired() -> RunEvent {
+        RunEvent::Acquired(AcquiredLine {
             keys: keys(&["a\nb"]),
             owner: "0a-01".to_owned(),
             token: Some(1_700_000_000_000_001),
@@ -611,13 +613,13 @@ mod tests {
         })
     }
 
-    fn released(verdict: ReleaseVerdict) -> Line {
+    fn released(verdict: ReleaseVerdict) -> RunEvent {
         let node = |node: &str, verdict: &str| NodeVerdictLine {
             node: node.to_owned(),
             verdict: verdict.to_owned(),
             error: None,
         };
-        Line::Released(ReleasedLine {
+        RunEvent::Released(ReleasedLine {
             keys: keys(&["k"]),
             verdict,
             nodes: vec![node("h:1", "released"), node("h:2", "gone")],
@@ -626,8 +628,8 @@ mod tests {
         })
     }
 
-    fn quarantined() -> Line {
-        Line::Node(NodeLine {
+    fn quarantined() -> RunEvent {
+        RunEvent::Node(NodeLine {
             name: "h:1".to_owned(),
             state: Readiness::Quarantined,
             problem: Some("in quarantine for 1.5 s more: it was restarted".to_owned()),
@@ -636,8 +638,8 @@ mod tests {
         })
     }
 
-    fn lost(ended_before_ms: f64) -> Line {
-        Line::Lost(LostLine {
+    fn lost(ended_before_ms: f64) -> RunEvent {
+        RunEvent::Lost(LostLine {
             keys: keys(&["k"]),
             cause: "it expired",
             ended_before_ms,
@@ -693,7 +695,7 @@ mod tests {
                 quarantined(),
                 "node h:1: in quarantine for 1.5 s more: it was restarted (it may have forgotten a lock; for a test server, use --restart-check off)",
             ),
-            (Line::Failed(Failed::usage("no")), "no"),
+            (RunEvent::Failed(Failed::usage("no")), "no"),
         ];
         for (line, text) in table {
             assert_eq!(line.to_string(), text);
@@ -702,8 +704,9 @@ mod tests {
 
     #[test]
     fn json_says_the_same_as_the_text() {
-        let object =
-            |line: &Line| -> Value { serde_json::from_str(&super::json(line).unwrap()).unwrap() };
+        let object = |line: &RunEvent| -> Value {
+            serde_json::from_str(&super::json(line).unwrap()).unwrap()
+        };
         assert_eq!(
             object(&acquired()),
             json!({"event": "acquired", "key": "a\nb", "owner": "0a-01", "token": 1_700_000_000_000_001_u64, "waited_ms": 1.5,
@@ -725,7 +728,7 @@ mod tests {
                 "problem": "in quarantine for 1.5 s more: it was restarted"})
         );
         assert_eq!(
-            object(&Line::Failed(Failed::new(Exit::NOT_YET, "held"))),
+            object(&RunEvent::Failed(Failed::new(Exit::NOT_YET, "held"))),
             json!({"event": "failed", "exit": 75, "error": "held"})
         );
         assert_eq!(

@@ -17,10 +17,10 @@ use crate::client::{Clients, block_on};
 use crate::console::{Console, start_log};
 use crate::deadline::Rule;
 use crate::exit::{Exit, Failed};
-use crate::keeper::Job;
+use crate::keeper::Assignment;
 use crate::nodes::{self, GroupKeys};
 use crate::report::{
-    self, AcquiredLine, DoneLine, KeyNames, Line, Millis, ReleasedLine, Report, unix_millis,
+    self, AcquiredLine, DoneLine, KeyNames, Millis, ReleasedLine, Report, RunEvent, unix_millis,
 };
 use crate::supervise::{Ended, Supervisor, deadline};
 
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
     let report = Report::new(console.clone(), args.json, args.quiet);
     let exit = start(args, console, &report).unwrap_or_else(|failed| {
         let exit = failed.exit;
-        report.say(&Line::Failed(failed));
+        report.say(&RunEvent::Failed(failed));
         exit
     });
     report.settle(LAST_LINES);
@@ -98,7 +98,7 @@ async fn session(
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
-            report.say(&Line::DoneElsewhere(DoneLine {
+            report.say(&RunEvent::DoneElsewhere(DoneLine {
                 keys: KeyNames(keys.clone()),
                 again_in: Millis(again_in),
             }));
@@ -116,7 +116,7 @@ async fn session(
         if let Some(client) = clients.of(part) {
             let embedded = args.embedded.is_some();
             let acquired = AcquiredLine::new(client, part, &guard, until, embedded);
-            report.say(&Line::Acquired(acquired));
+            report.say(&RunEvent::Acquired(acquired));
         }
     }
     report.settle(FIRST_LINES);
@@ -126,7 +126,7 @@ async fn session(
         Err(_) => None,
     };
     if let Some(lost) = &was_lost {
-        report.say(&Line::Lost(lost.clone()));
+        report.say(&RunEvent::Lost(lost.clone()));
     }
     let done = Instant::now();
     let held = done.saturating_duration_since(held_since);
@@ -147,7 +147,7 @@ async fn session(
     let unconfirmed = clients.close(CLOSE.saturating_sub(done.elapsed())).await;
     for (part, extensions) in release.parts.iter().zip(extensions) {
         let released = ReleasedLine::new(part, &unconfirmed, held, extensions);
-        report.say(&Line::Released(released));
+        report.say(&RunEvent::Released(released));
     }
     let Ended { status, .. } = ended?;
     if was_lost.is_some() {
@@ -296,7 +296,7 @@ async fn run_command(
         let error = "the lock was lost: it expired before the command could be started";
         return Err(Failed::new(Exit::LOST, error));
     };
-    let job = Job {
+    let job = Assignment {
         command: args.command.clone(),
         variables: variables(guard, until),
         background: args.background,

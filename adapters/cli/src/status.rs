@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
-use crate::nodes::Group;
+use crate::nodes::NodeGroup;
 use crate::observer::{KeyLine, Observer, short, text};
 use crate::report::{Millis, NodeLine, Readiness, complain, span};
 
@@ -73,8 +73,8 @@ pub(crate) fn status(
 ) -> Result<(Vec<StatusLine>, Exit), Failed> {
     let key = key.map(|key| Bytes::copy_from_slice(key.as_bytes()));
     let group = match &key {
-        Some(key) => Group::of_key(&args.nodes, key)?,
-        None => Group::of_all_keys(&args.nodes)?,
+        Some(key) => NodeGroup::of_key(&args.nodes, key)?,
+        None => NodeGroup::of_all_keys(&args.nodes)?,
     };
     block_on(async {
         let mut observer = Observer::start(args, &group).await?;

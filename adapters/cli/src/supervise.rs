@@ -14,8 +14,8 @@ use tokio::net::UnixStream;
 
 use crate::deadline::{Deadline, Moment, Rule};
 use crate::exit::{Exit, Failed};
-use crate::keeper::{Job, JobEnded, Keeper, News, Order};
-use crate::report::{Line, LostLine, Report};
+use crate::keeper::{Assignment, FromKeeper, JobEnded, Keeper, ToKeeper};
+use crate::report::{LostLine, Report, RunEvent};
 use crate::signals::Signals;
 
 /// How long a signal to several processes may take to reach all of them. After that, the keeper knows whether the command
@@ -76,33 +76,33 @@ impl Supervisor {
     /// The command can't be started, or the keeper was killed.
     pub(crate) async fn run(
         &mut self,
-        job: Job,
+        job: Assignment,
         guard: &MultiGuard,
         rule: Rule,
         report: &Report,
     ) -> Result<Ended, Failed> {
         let program = job.command.first().cloned().unwrap_or_default();
         let mut told = job.deadline;
-        self.keeper.tell(&Order::Start(job)).await;
+        self.keeper.tell(&ToKeeper::Start(job)).await;
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
         loop {
             tokio::select! {
                 biased;
                 news = self.keeper.news() => match news {
-                    Some(News::Ended(ended)) => {
+                    Some(FromKeeper::Ended(ended)) => {
                         return Ok(Ended {
                             status: ExitStatus::from_raw(ended.status),
                             lost: lost_while(ended, guard, lost),
                         });
                     }
-                    Some(News::LeftRunning(left)) => report.say(&Line::LeftRunning(left)),
-                    Some(News::NotStarted(number)) => {
+                    Some(FromKeeper::LeftRunning(left)) => report.say(&RunEvent::LeftRunning(left)),
+                    Some(FromKeeper::NotStarted(number)) => {
                         let error = io::Error::from_raw_os_error(number);
                         let exit = Exit::of_exec_error(&error);
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
-                    Some(News::Unkillable(left)) => report.say(&Line::Unkillable(left)),
+                    Some(FromKeeper::Unkillable(left)) => report.say(&RunEvent::Unkillable(left)),
                     None => {
                         self.keeper.kill_what_it_left().await;
                         return Err(Failed::new(Exit::by_signal(Signal::KILL.as_raw()), KEEPER_DIED));
@@ -113,7 +113,7 @@ impl Supervisor {
                         if signal == Signal::CHILD {
                             self.keeper.tend_children();
                         } else {
-                            self.keeper.tell(&Order::Signal(signal.as_raw())).await;
+                            self.keeper.tell(&ToKeeper::Signal(signal.as_raw())).await;
                         }
                     }
                 }
@@ -121,7 +121,7 @@ impl Supervisor {
                     let until = part.told.valid_until.min(guard.valid_until());
                     let now = Moment::now();
                     let left = until.saturating_duration_since(Instant::now());
-                    self.keeper.tell(&Order::Deadline(rule.lost(now, now.after(left)))).await;
+                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.after(left)))).await;
                     lost = Some(part);
                 }
                 () = tokio::time::sleep(rule.refresh()) => {}
@@ -130,7 +130,7 @@ impl Supervisor {
                 && let Some(deadline) = deadline(guard, rule)
                 && differ(deadline, told)
             {
-                self.keeper.tell(&Order::Deadline(deadline)).await;
+                self.keeper.tell(&ToKeeper::Deadline(deadline)).await;
                 told = deadline;
             }
         }

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::args::LockArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
-use crate::nodes::Group;
+use crate::nodes::NodeGroup;
 use crate::observer::{KeyLine, Observer};
 use crate::report::{self, json, printable, unix_millis, written};
 
@@ -31,7 +31,7 @@ const COLUMNS: u16 = 80;
 const CLEAR: &str = "\r\x1b[K";
 
 #[derive(Debug, Serialize)]
-struct Seen {
+struct HolderChange {
     at_ms: u64,
     #[serde(flatten)]
     lock: KeyLine,
@@ -56,7 +56,7 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 
 async fn look(args: &LockArgs) -> Result<(), Failed> {
     let key = Bytes::copy_from_slice(args.key.as_bytes());
-    let group = Group::of_key(&args.ask.nodes, &key)?;
+    let group = NodeGroup::of_key(&args.ask.nodes, &key)?;
     let mut observer = Observer::start(&args.ask, &group).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
@@ -88,7 +88,7 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
         } else if is_new && args.ask.json {
             let at_ms = unix_millis(Duration::ZERO);
             let error = error(&status);
-            let seen = json(&Seen { at_ms, lock, error });
+            let seen = json(&HolderChange { at_ms, lock, error });
             text = seen.map_err(|error| Failed::system("JSON", error))? + "\n";
         } else if is_new {
             text.extend([&line, "\n"]);

@@ -12,8 +12,8 @@ use quorlock_core::{
 
 use crate::address::Address;
 use crate::client::Client;
-use crate::clock::Clock;
-use crate::connection::Connection;
+use crate::clock::CoreClock;
+use crate::connection::Transport;
 use crate::error::{BuildError, SeedFault};
 use crate::login::{Login, Provider};
 use crate::node_url::{NodeUrl, UrlError};
@@ -252,7 +252,7 @@ impl Builder {
         let name = format!("{name}@{:08x}", u128::from_be_bytes(id) >> 96);
         config.seed = u64::from_ne_bytes(random()?);
         let connections = self.nodes.iter();
-        let connections = connections.map(|node| Connection::new(node.target().clone()));
+        let connections = connections.map(|node| Transport::new(node.target().clone()));
         let connections = connections.collect();
         config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
         for node in &mut config.nodes {
@@ -268,7 +268,7 @@ impl Builder {
         }
         let votes_needed = config.votes_needed()?;
         let runtime = (self.runtime)().map_err(BuildError::Runtime)?;
-        let clock = Clock::new(&*runtime);
+        let clock = CoreClock::new(&*runtime);
         let core = quorlock_core::Client::new(config, clock.now(&*runtime))?;
         let mut state =
             ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);

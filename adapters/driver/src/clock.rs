@@ -18,14 +18,14 @@ const TOLERANCE: Duration = Duration::from_millis(5);
 
 /// Converts between the times of the runtime and those of the core.
 #[derive(Debug)]
-pub(crate) struct Clock {
+pub(crate) struct CoreClock {
     monotonic_origin: Monotonic,
     /// Also counts while the machine is suspended.
     boot: quorlock_clock::Clock,
     suspends: Mutex<Suspends>,
 }
 
-impl Clock {
+impl CoreClock {
     pub(crate) fn new(runtime: &dyn Runtime) -> Self {
         Self {
             monotonic_origin: runtime.now(),

@@ -50,11 +50,11 @@ type Moved = Pin<Box<dyn Future<Output = Endpoint> + Send>>;
 /// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
 type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
 
-pub(crate) struct Connection {
+pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
     pub(crate) conn: Option<Conn>,
     target: Target,
-    state: State,
+    state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
     /// Set while the core checks whether a silent node still answers.
@@ -69,7 +69,7 @@ pub(crate) struct Connection {
     /// Bytes that the socket has not accepted yet.
     pub(crate) output: BytesMut,
     /// Events that the core does not know yet.
-    pub(crate) news: News,
+    pub(crate) news: TransportEvents,
     /// Why writing has failed. The connection still reads to the end, because a server that refuses a client sends the
     /// reason before it closes.
     broken: Option<io::Error>,
@@ -88,7 +88,7 @@ struct Flood {
     paused_at: Option<Instant>,
 }
 
-enum State {
+enum SocketState {
     Connecting(Connecting),
     Down,
     Up(Box<dyn Stream>),
@@ -96,7 +96,7 @@ enum State {
 
 /// Everything that has happened to a connection, in the order in which the core must learn it.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct TransportEvents {
     pub(crate) credentials: Option<Credentials>,
     pub(crate) connected: bool,
     pub(crate) received: bool,
@@ -104,12 +104,12 @@ pub(crate) struct News {
     pub(crate) failed: Option<String>,
 }
 
-impl Connection {
+impl Transport {
     pub(crate) fn new(target: Target) -> Self {
         Self {
             conn: None,
             target,
-            state: State::Down,
+            state: SocketState::Down,
             moved: None,
             probing: None,
             provider: None,
@@ -117,7 +117,7 @@ impl Connection {
             looked: true,
             input: BytesMut::new(),
             output: BytesMut::new(),
-            news: News::default(),
+            news: TransportEvents::default(),
             broken: None,
             read: true,
             taken: 0,
@@ -157,7 +157,7 @@ impl Connection {
             };
             Ok((stream, moved, login))
         };
-        self.state = State::Connecting(Box::pin(connecting));
+        self.state = SocketState::Connecting(Box::pin(connecting));
     }
 
     /// Starts to check whether the node answers on a second connection.
@@ -181,13 +181,13 @@ impl Connection {
     /// Closes the socket and empties the buffers.
     pub(crate) fn disconnect(&mut self) {
         self.conn = None;
-        self.state = State::Down;
+        self.state = SocketState::Down;
         self.moved = None;
         self.probing = None;
         self.renewing = None;
         self.input = BytesMut::new();
         self.output = BytesMut::new();
-        self.news = News::default();
+        self.news = TransportEvents::default();
         self.broken = None;
         self.read = true;
         self.flood = Flood::default();
@@ -195,7 +195,7 @@ impl Connection {
 
     /// Allows the connection to read again, at the beginning of a poll.
     pub(crate) const fn wake(&mut self) {
-        self.read = !matches!(self.state, State::Up(_));
+        self.read = !matches!(self.state, SocketState::Up(_));
         self.taken = 0;
         self.looked = false;
     }
@@ -217,11 +217,11 @@ impl Connection {
         scratch: &mut [u8],
         now: Instant,
     ) -> bool {
-        if let State::Connecting(connecting) = &mut self.state {
+        if let SocketState::Connecting(connecting) = &mut self.state {
             match connecting.as_mut().poll(cx) {
                 Poll::Pending => {}
                 Poll::Ready(Ok((stream, moved, login))) => {
-                    self.state = State::Up(stream);
+                    self.state = SocketState::Up(stream);
                     self.log_in(login);
                     self.moved = moved;
                     self.looked = false;
@@ -292,7 +292,7 @@ impl Connection {
 
     fn read(&mut self, cx: &mut Context<'_>, scratch: &mut [u8], now: Instant) {
         while !self.read {
-            let State::Up(stream) = &mut self.state else {
+            let SocketState::Up(stream) = &mut self.state else {
                 return;
             };
             match stream.poll_read(cx, scratch) {
@@ -324,7 +324,7 @@ impl Connection {
     /// Writes until the socket is full. Returns true if it has written something, or failed.
     pub(crate) fn send(&mut self, cx: &mut Context<'_>) -> bool {
         let mut moved = false;
-        while let State::Up(stream) = &mut self.state {
+        while let SocketState::Up(stream) = &mut self.state {
             if self.output.is_empty() || self.broken.is_some() {
                 break;
             }
@@ -358,11 +358,11 @@ impl Connection {
 
     /// Whether nothing is left to write, or the connection is not open.
     pub(crate) fn is_sent(&self) -> bool {
-        self.output.is_empty() || self.broken.is_some() || !matches!(self.state, State::Up(_))
+        self.output.is_empty() || self.broken.is_some() || !matches!(self.state, SocketState::Up(_))
     }
 
     /// Returns the events that the core does not know yet.
-    pub(crate) fn take_news(&mut self) -> News {
+    pub(crate) fn take_news(&mut self) -> TransportEvents {
         mem::take(&mut self.news)
     }
 
@@ -372,7 +372,7 @@ impl Connection {
     }
 
     fn fail(&mut self, error: &io::Error) {
-        self.state = State::Down;
+        self.state = SocketState::Down;
         self.moved = None;
         self.renewing = None;
         self.read = true;
@@ -397,7 +397,7 @@ impl Flood {
     }
 }
 
-impl News {
+impl TransportEvents {
     const fn any(&self) -> bool {
         self.credentials.is_some()
             || self.connected

@@ -33,22 +33,22 @@ impl Stream for Script {
     }
 }
 
-fn connection(script: Script) -> Connection {
+fn connection(script: Script) -> Transport {
     let place = Target::Fixed(Address::Unix("/s".into()));
-    let mut connection = Connection::new(place);
-    connection.state = State::Up(Box::new(script));
+    let mut connection = Transport::new(place);
+    connection.state = SocketState::Up(Box::new(script));
     connection.output.extend_from_slice(b"request");
     connection.wake();
     connection
 }
 
-fn receive(connection: &mut Connection) -> News {
+fn receive(connection: &mut Transport) -> TransportEvents {
     let mut cx = Context::from_waker(Waker::noop());
     connection.receive(&mut cx, &mut vec![0; 16 * 1024], Instant::now());
     connection.take_news()
 }
 
-fn send(connection: &mut Connection) -> bool {
+fn send(connection: &mut Transport) -> bool {
     connection.send(&mut Context::from_waker(Waker::noop()))
 }
 
@@ -119,13 +119,13 @@ fn a_peer_that_never_stops_is_left_for_the_others_after_a_while() {
 
 /// Reads chunks of 16 kB until the connection gives up or has read a thousand of them, which is more than [`FLOOD`]. Returns
 /// how many it has read.
-fn chunks_until_left(mut between: impl FnMut(&mut Connection, &mut Instant)) -> usize {
+fn chunks_until_left(mut between: impl FnMut(&mut Transport, &mut Instant)) -> usize {
     const CHUNK: &[u8] = &[b'x'; 16 * 1024];
     let mut connection = connection(Script::default());
     let mut now = Instant::now();
     let mut cx = Context::from_waker(Waker::noop());
     for count in 1..=1_000 {
-        connection.state = State::Up(Box::new(Script {
+        connection.state = SocketState::Up(Box::new(Script {
             reads: [Ok(CHUNK)].into(),
             writes: [Ok(connection.output.len())].into(),
         }));
@@ -144,13 +144,13 @@ fn chunks_until_left(mut between: impl FnMut(&mut Connection, &mut Instant)) -> 
 fn a_node_that_floods_is_left_and_an_honest_one_is_not() {
     assert_eq!(chunks_until_left(|_, _| {}), 129);
     // the client writes as much as the node sends
-    let asked = |connection: &mut Connection, _: &mut Instant| {
+    let asked = |connection: &mut Transport, _: &mut Instant| {
         connection.output.extend_from_slice(&[b'x'; 16 * 1024]);
         send(connection);
     };
     assert_eq!(chunks_until_left(asked), 1_000);
     // the node pauses for longer than it sends
-    let pausing = |_: &mut Connection, now: &mut Instant| *now += Duration::from_millis(3);
+    let pausing = |_: &mut Transport, now: &mut Instant| *now += Duration::from_millis(3);
     assert_eq!(chunks_until_left(pausing), 1_000);
 }
 

@@ -17,8 +17,8 @@ use quorlock_core::{
 use crate::error::Lost;
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{AllNames, ClientState, Handle, LockState, Progress};
-use crate::watched::{Wait, Wakers, wake};
+use crate::shared::{AllNames, ClientState, Handle, LockProgress, LockState};
+use crate::watched::{WaitUntil, Wakers, wake};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background, without blocking.
 /// [`release`](Self::release) does the same and returns the result.
@@ -303,7 +303,7 @@ pub enum ExtendError {
 }
 
 /// Why the last renewal has failed, if it has.
-fn failure(progress: &Progress, names: &AllNames) -> Option<ExtendFailure> {
+fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
     let failed = progress.failure.as_ref()?;
     Some(ExtendFailure {
         missing: NodeNames::new(failed.missing, names),
@@ -322,7 +322,7 @@ fn failure(progress: &Progress, names: &AllNames) -> Option<ExtendFailure> {
 pub struct LostFuture {
     client: Arc<ClientState>,
     state: Arc<LockState>,
-    change: Wait<Progress, fn(&Progress) -> Option<core::convert::Infallible>>,
+    change: WaitUntil<LockProgress, fn(&LockProgress) -> Option<core::convert::Infallible>>,
     alarm: Alarm,
 }
 

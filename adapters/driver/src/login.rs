@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quorlock_core::Credentials;
 
-type Asking = Pin<Box<dyn Future<Output = io::Result<Login>> + Send>>;
+type LoginFuture = Pin<Box<dyn Future<Output = io::Result<Login>> + Send>>;
 
 /// The credentials for one connection; see [`Builder::logins`](crate::Builder::logins).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Login {
 
 /// The function that returns the credentials for each connection.
 #[derive(Clone)]
-pub(crate) struct Provider(Arc<dyn Fn() -> Asking + Send + Sync>);
+pub(crate) struct Provider(Arc<dyn Fn() -> LoginFuture + Send + Sync>);
 
 impl Provider {
     pub(crate) fn new<F, A>(ask: F) -> Self

@@ -16,7 +16,7 @@ use crate::error::{AcquireError, LostCause, Refusal, RunError};
 use crate::guard::Guard;
 use crate::nodes::named;
 use crate::runtime::Alarm;
-use crate::shared::{Handle, LockState, Phase, Progress};
+use crate::shared::{Handle, LockProgress, LockState, Phase};
 
 /// The lease of a request without a TTL.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -180,7 +180,7 @@ impl Request {
         }
     }
 
-    fn start(self, wait: impl FnOnce(Instant) -> Wait) -> Result<Pending, AcquireError> {
+    fn start(self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock, AcquireError> {
         let keys = self.keys()?.clone();
         let started = Ttl::new(self.ttl).map_err(RequestError::from);
         let started = started.and_then(|ttl| {
@@ -193,7 +193,7 @@ impl Request {
             self.handle.state.acquire(request, wait)
         });
         match started {
-            Ok((lock, state, requested, may_be_held_here)) => Ok(Pending {
+            Ok((lock, state, requested, may_be_held_here)) => Ok(PendingLock {
                 request: self,
                 state,
                 lock,
@@ -217,7 +217,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn of(progress: &Progress) -> Option<Self> {
+    fn of(progress: &LockProgress) -> Option<Self> {
         match &progress.phase {
             Phase::Held(acquired) => Some(Self::Granted(Acquired {
                 valid_until: progress.valid_until,
@@ -231,7 +231,7 @@ impl Outcome {
 }
 
 /// An acquisition that has not ended yet. Dropping it cancels it.
-struct Pending {
+struct PendingLock {
     request: Request,
     state: Arc<LockState>,
     lock: LockId,
@@ -243,7 +243,7 @@ struct Pending {
     wanted: bool,
 }
 
-impl Pending {
+impl PendingLock {
     /// Waits for the end of the acquisition. If a guard of this client has the lock, perhaps the waiting task itself holds it. So
     /// after a while, this writes to the log.
     async fn outcome(&self) -> Outcome {
@@ -296,7 +296,7 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingLock {
     fn drop(&mut self) {
         if self.wanted {
             self.request.handle.state.cancel(self.lock, &self.state);

@@ -53,7 +53,7 @@ impl fmt::Display for Sentinels {
 }
 
 /// A connection to a sentinel that has named the address of the primary, and will report a new one.
-pub(crate) struct Watch {
+pub(crate) struct SentinelConnection {
     stream: Box<dyn Stream>,
     sentinel: Sentinel,
     input: BytesMut,
@@ -67,7 +67,7 @@ impl Sentinels {
     ///
     /// # Errors
     /// No sentinel knows the primary. The error is that of the last one.
-    pub(crate) async fn find(&self, runtime: &dyn Runtime) -> io::Result<Watch> {
+    pub(crate) async fn find(&self, runtime: &dyn Runtime) -> io::Result<SentinelConnection> {
         let mut last = io::Error::other("no sentinel is given");
         for address in &self.sentinels {
             match within(runtime, PATIENCE, self.ask(runtime, address)).await {
@@ -79,7 +79,7 @@ impl Sentinels {
     }
 
     /// Asks the sentinels again and again until one answers.
-    async fn find_at_last(&self, runtime: &dyn Runtime) -> Watch {
+    async fn find_at_last(&self, runtime: &dyn Runtime) -> SentinelConnection {
         loop {
             if let Ok(watch) = self.find(runtime).await {
                 return watch;
@@ -88,7 +88,11 @@ impl Sentinels {
         }
     }
 
-    async fn ask(&self, runtime: &dyn Runtime, address: &Address) -> io::Result<Watch> {
+    async fn ask(
+        &self,
+        runtime: &dyn Runtime,
+        address: &Address,
+    ) -> io::Result<SentinelConnection> {
         let mut stream = connect(runtime, address).await?;
         let mut sentinel = Sentinel::new(self.name.as_str());
         if let Some(credentials) = &self.credentials {
@@ -105,7 +109,7 @@ impl Sentinels {
         }
         let mut input = BytesMut::new();
         let primary = poll_fn(|cx| poll_said(cx, &mut *stream, &mut sentinel, &mut input)).await?;
-        Ok(Watch {
+        Ok(SentinelConnection {
             stream,
             sentinel,
             input,
@@ -115,7 +119,7 @@ impl Sentinels {
     }
 }
 
-impl Watch {
+impl SentinelConnection {
     pub(crate) fn primary(&self) -> Address {
         Address::new(&self.primary, self.tls.clone())
     }
@@ -143,7 +147,7 @@ impl Watch {
 pub(crate) async fn moved(
     sentinels: Arc<Sentinels>,
     runtime: Arc<dyn Runtime>,
-    mut watch: Watch,
+    mut watch: SentinelConnection,
 ) -> Endpoint {
     loop {
         if let Ok(other) = watch.other().await {

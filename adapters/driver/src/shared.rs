@@ -20,8 +20,8 @@ use quorlock_core::{
 };
 use rustc_hash::FxHashMap;
 
-use crate::clock::Clock;
-use crate::connection::Connection;
+use crate::clock::CoreClock;
+use crate::connection::Transport;
 use crate::error::LostCause;
 use crate::login::Provider;
 use crate::metrics::Metrics;
@@ -60,7 +60,7 @@ impl Drop for Handle {
 
 pub(crate) struct ClientState {
     pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) clock: Clock,
+    pub(crate) clock: CoreClock,
     pub(crate) votes_needed: usize,
     /// The number of nodes that vote on a key.
     pub(crate) voters: usize,
@@ -77,7 +77,7 @@ pub(crate) struct ClientState {
     pub(crate) closed: Arc<Watched<Option<Closed>>>,
     pub(crate) node_changes: Arc<Watched<NodeChanges>>,
     /// In the order of the core's nodes.
-    connections: Mutex<Vec<Connection>>,
+    connections: Mutex<Vec<Transport>>,
     shared: Mutex<Shared>,
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct Shared {
     /// All locks that have not ended.
     locks: FxHashMap<LockId, Arc<LockState>>,
     /// All calls of [`inspect`](ClientState::inspect) without a result, by their numbers.
-    inspections: FxHashMap<u64, Arc<Watched<Inspection>>>,
+    inspections: FxHashMap<u64, Arc<Watched<InspectResult>>>,
     /// The number of the last call of `inspect`.
     inspected: u64,
     waker: Option<Waker>,
@@ -101,9 +101,9 @@ pub(crate) struct Shared {
 impl ClientState {
     pub(crate) fn new(
         core: Client,
-        clock: Clock,
+        clock: CoreClock,
         runtime: Arc<dyn Runtime>,
-        connections: Vec<Connection>,
+        connections: Vec<Transport>,
         votes_needed: usize,
     ) -> Self {
         let config = core.config();
@@ -156,7 +156,7 @@ impl ClientState {
         mut request: AcquireRequest,
         wait: impl FnOnce(Instant) -> Wait,
     ) -> Result<(LockId, Arc<LockState>, Instant, bool), RequestError> {
-        let progress = Progress::new(request.keys.clone(), request.ttl);
+        let progress = LockProgress::new(request.keys.clone(), request.ttl);
         let state = Arc::new(LockState::new(progress));
         self.with_core(|shared, now, _| {
             if shared.ended {
@@ -172,7 +172,7 @@ impl ClientState {
         })
     }
 
-    /// Starts a renewal. Returns its number, counted from the grant: it is done when [`Progress::decided`] has reached that.
+    /// Starts a renewal. Returns its number, counted from the grant: it is done when [`LockProgress::decided`] has reached that.
     pub(crate) fn extend(
         &self,
         lock: LockId,
@@ -190,7 +190,7 @@ impl ClientState {
     }
 
     /// Asks the nodes who has a lock.
-    pub(crate) fn inspect(&self, key: Bytes) -> Result<Arc<Watched<Inspection>>, RequestError> {
+    pub(crate) fn inspect(&self, key: Bytes) -> Result<Arc<Watched<InspectResult>>, RequestError> {
         self.with_core(|shared, now, _| {
             if shared.ended {
                 return Err(RequestError::Closed);
@@ -227,7 +227,7 @@ impl ClientState {
         self.with_core(|shared, now, wakers| {
             shared.core.close(now, now + timeout);
             for state in shared.locks.values() {
-                let is_open = |progress: &Progress| {
+                let is_open = |progress: &LockProgress| {
                     progress.lost(now).is_none() || matches!(progress.phase, Phase::Waiting)
                 };
                 if state.read(is_open) {
@@ -296,7 +296,7 @@ impl ClientState {
         for connection in connections.iter_mut() {
             connection.send(&mut cx);
         }
-        Some(connections.iter().all(Connection::is_sent))
+        Some(connections.iter().all(Transport::is_sent))
     }
 
     /// Blocks the thread until everything is sent, but not longer than `patience`.
@@ -308,7 +308,7 @@ impl ClientState {
         }
     }
 
-    pub(crate) fn connections(&self) -> MutexGuard<'_, Vec<Connection>> {
+    pub(crate) fn connections(&self) -> MutexGuard<'_, Vec<Transport>> {
         self.connections
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -400,14 +400,14 @@ fn names_of(core: &Client) -> AllNames {
 }
 
 /// The result of one call of [`ClientState::inspect`], once there is one.
-pub(crate) type Inspection = Option<Result<Inspected, RequestError>>;
+pub(crate) type InspectResult = Option<Result<Inspected, RequestError>>;
 
 /// One lock from its request to its release, shared by the client's task and the tasks that use the lock.
-pub(crate) type LockState = Watched<Progress>;
+pub(crate) type LockState = Watched<LockProgress>;
 
 /// What the client knows about a lock.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct LockProgress {
     pub(crate) keys: Keys,
     pub(crate) phase: Phase,
     /// The end of validity; not set before the lock is granted.
@@ -438,7 +438,7 @@ pub(crate) enum Phase {
     Waiting,
 }
 
-impl Progress {
+impl LockProgress {
     pub(crate) const fn new(keys: Keys, ttl: Ttl) -> Self {
         Self {
             keys,
@@ -505,7 +505,7 @@ impl LockState {
     }
 }
 
-impl Progress {
+impl LockProgress {
     /// Ends the lock. Only the first cause counts.
     fn end(&mut self, cause: LostCause) {
         if matches!(self.phase, Phase::Held(_) | Phase::Waiting) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::address::{Address, connect};
 use crate::runtime::{Runtime, Stream};
-use crate::sentinels::{Sentinels, Watch};
+use crate::sentinels::{SentinelConnection, Sentinels};
 use crate::tls::Tls;
 
 /// How a node is found.
@@ -53,11 +53,11 @@ impl Target {
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect). If sentinels have found the node, the [`Watch`] says when it moves.
+    /// Like [`connect`](Self::connect). If sentinels have found the node, the [`SentinelConnection`] says when it moves.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &dyn Runtime,
-    ) -> io::Result<(Box<dyn Stream>, Option<Watch>)> {
+    ) -> io::Result<(Box<dyn Stream>, Option<SentinelConnection>)> {
         match self {
             Self::Fixed(address) => Ok((connect(runtime, address).await?, None)),
             Self::Watched(sentinels) => {

@@ -22,7 +22,7 @@ use std::time::Instant as Monotonic;
 use quorlock_core::{Event, Instant, NodeId, Output};
 
 use crate::address::Address;
-use crate::connection::Connection;
+use crate::connection::Transport;
 use crate::log;
 use crate::runtime::Timer;
 use crate::shared::{ClientState, LockState};
@@ -78,7 +78,7 @@ struct Effects {
     wakers: Wakers,
 }
 
-struct Turn {
+struct Activity {
     /// The turn has read or written something, or the core had output.
     moved: bool,
     /// Everything that has arrived was read.
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     /// One round of the loop. `last` is true in the last round of a poll.
-    fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> Turn {
+    fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> Activity {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
         let mut moved = false;
@@ -119,20 +119,20 @@ impl Driver {
         for connection in connections.iter_mut() {
             moved |= connection.send(cx);
         }
-        let read = connections.iter().all(Connection::is_read);
-        let rests = connections.iter().any(Connection::rests);
+        let read = connections.iter().all(Transport::is_read);
+        let rests = connections.iter().any(Transport::rests);
         drop(connections);
         self.gathered = !effects.wakers.is_empty();
         self.tell(&mut effects);
         self.effects = effects;
-        Turn { moved, read, rests }
+        Activity { moved, read, rests }
     }
 
     /// Passes everything that has happened to the core, and collects its output. Returns true if the core had any. Nothing
     /// else in this task calls the core.
     fn consult(
         &mut self,
-        connections: &mut [Connection],
+        connections: &mut [Transport],
         last: bool,
         effects: &mut Effects,
     ) -> bool {
@@ -165,7 +165,7 @@ impl Driver {
                 shared.core.handle_writable(conn);
             }
         }
-        let read = connections.iter().all(Connection::is_read);
+        let read = connections.iter().all(Transport::is_read);
         // Timeouts must also count if a node sends without end.
         let due = |at| at <= now && (last || read && at <= self.looked_at);
         if shared.core.poll_timeout().is_some_and(due) {
@@ -209,7 +209,7 @@ impl Driver {
     }
 
     /// Connects to a node, disconnects from it, or probes it.
-    fn change(&self, connections: &mut Vec<Connection>, output: &Output, address: Option<Address>) {
+    fn change(&self, connections: &mut Vec<Transport>, output: &Output, address: Option<Address>) {
         let (Output::Connect(conn) | Output::Disconnect(conn) | Output::Probe(conn)) = *output
         else {
             return;
@@ -249,7 +249,7 @@ impl Driver {
         self.client
             .connections()
             .iter_mut()
-            .for_each(Connection::wake);
+            .for_each(Transport::wake);
     }
 
     /// Waits for the deadline, or for the end of a node's pause. Ready if the loop must go on at once.
@@ -308,7 +308,7 @@ impl Future for Driver {
         for _ in 0..TURNS {
             this.turns += 1;
             let last = this.turns >= TURNS;
-            let Turn { moved, read, rests } = this.turn(cx, last);
+            let Activity { moved, read, rests } = this.turn(cx, last);
             if last {
                 this.turns = 0;
             }
@@ -329,12 +329,12 @@ impl Future for Driver {
 }
 
 /// Adds a connection for a new node of the cluster, or replaces that of a former one.
-fn place(connections: &mut Vec<Connection>, node: NodeId, address: Address) {
+fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address) {
     let target = Target::Fixed(address);
     match connections.get_mut(node.index()) {
         Some(connection) if *connection.target() == target => {}
-        Some(connection) => *connection = Connection::new(target),
-        None => connections.push(Connection::new(target)),
+        Some(connection) => *connection = Transport::new(target),
+        None => connections.push(Transport::new(target)),
     }
 }
 

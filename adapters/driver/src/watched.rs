@@ -21,10 +21,10 @@ pub(crate) fn wake(wakers: &mut Wakers) {
 
 /// A value, with the wakers of the futures that wait for it to change.
 pub(crate) struct Watched<S> {
-    inner: Mutex<Inner<S>>,
+    inner: Mutex<Contents<S>>,
 }
 
-struct Inner<S> {
+struct Contents<S> {
     value: S,
     /// One entry for each waiting future. So a future that is polled by several tasks, or dropped, leaves nothing behind.
     wakers: SmallVec<[(u64, Waker); 1]>,
@@ -33,7 +33,7 @@ struct Inner<S> {
 
 impl<S> Watched<S> {
     pub(crate) const fn new(value: S) -> Self {
-        let inner = Inner {
+        let inner = Contents {
             value,
             wakers: SmallVec::new_const(),
             next: 0,
@@ -63,18 +63,18 @@ impl<S> Watched<S> {
     }
 
     /// Waits until `check` returns a value. It runs at each poll, and each change wakes the future.
-    pub(crate) fn wait<T, F>(self: &Arc<Self>, check: F) -> Wait<S, F>
+    pub(crate) fn wait<T, F>(self: &Arc<Self>, check: F) -> WaitUntil<S, F>
     where
         F: FnMut(&S) -> Option<T> + Unpin,
     {
-        Wait {
+        WaitUntil {
             watched: Arc::clone(self),
             registration: None,
             check,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<S>> {
+    fn lock(&self) -> MutexGuard<'_, Contents<S>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -92,13 +92,13 @@ impl<S: fmt::Debug> fmt::Debug for Watched<S> {
 }
 
 /// The future of [`Watched::wait`].
-pub(crate) struct Wait<S, F> {
+pub(crate) struct WaitUntil<S, F> {
     watched: Arc<Watched<S>>,
     registration: Option<u64>,
     check: F,
 }
 
-impl<S, F, T> Future for Wait<S, F>
+impl<S, F, T> Future for WaitUntil<S, F>
 where
     F: FnMut(&S) -> Option<T> + Unpin,
 {
@@ -126,7 +126,7 @@ where
     }
 }
 
-impl<S, F> Drop for Wait<S, F> {
+impl<S, F> Drop for WaitUntil<S, F> {
     fn drop(&mut self) {
         let Some(id) = self.registration else { return };
         let mut inner = self.watched.lock();

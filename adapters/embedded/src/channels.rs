@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::session::{ConnectionId, Session};
+use crate::session::{ConnectionId, Peer};
 
 /// A channel. The channels of hash slots (`SSUBSCRIBE`) are separate from the others, even if they have the same names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ pub(crate) struct Channels {
 
 impl Channels {
     /// Adds a subscription. It copies the name: an argument is a slice of a larger buffer, which would stay in memory.
-    pub(crate) fn join(&mut self, session: &mut Session, channel: &Channel) {
+    pub(crate) fn join(&mut self, session: &mut Peer, channel: &Channel) {
         if session.channels.contains(channel) {
             return;
         }
@@ -43,13 +43,13 @@ impl Channels {
         session.channels.insert(channel);
     }
 
-    pub(crate) fn leave(&mut self, session: &mut Session, channel: &Channel) {
+    pub(crate) fn leave(&mut self, session: &mut Peer, channel: &Channel) {
         session.channels.remove(channel);
         self.remove(session.id, channel);
     }
 
     /// Ends all subscriptions of a session.
-    pub(crate) fn forget(&mut self, session: &Session) {
+    pub(crate) fn forget(&mut self, session: &Peer) {
         for channel in &session.channels {
             self.remove(session.id, channel);
         }

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::node::World;
-use crate::reply::{Answer, Failure, Outcome};
+use crate::reply::{CommandResult, Failure, Response};
 use crate::script;
-use crate::session::{ConnectionId, Session};
+use crate::session::{ConnectionId, Peer};
 use crate::store::Key;
 use crate::time::ServerTime;
 
@@ -31,8 +31,8 @@ pub(crate) struct Call<'n> {
     pub(crate) in_script: bool,
     pub(crate) now: ServerTime,
     /// All sessions except that of the caller.
-    pub(crate) others: &'n mut BTreeMap<ConnectionId, Box<Session>>,
-    pub(crate) session: &'n mut Session,
+    pub(crate) others: &'n mut BTreeMap<ConnectionId, Box<Peer>>,
+    pub(crate) session: &'n mut Peer,
     /// Connections with messages for [`Node::poll_push`](crate::Node::poll_push).
     pub(crate) told: &'n mut BTreeSet<ConnectionId>,
     pub(crate) world: &'n mut World,
@@ -46,7 +46,7 @@ impl Call<'_> {
 
     /// Writes a message to a connection, after its other replies. Closes a connection that does not read its messages, as
     /// Redis does (`client-output-buffer-limit pubsub`).
-    pub(crate) fn push(&mut self, to: ConnectionId, message: &Answer) {
+    pub(crate) fn push(&mut self, to: ConnectionId, message: &Response) {
         if to == self.session.id {
             message.encode(&mut self.session.pushed, self.session.protocol);
             return;
@@ -69,7 +69,7 @@ impl Call<'_> {
     }
 }
 
-struct Command {
+struct CommandSpec {
     name: &'static str,
     /// Whether clients can use it before they have sent a password.
     open: bool,
@@ -78,14 +78,14 @@ struct Command {
 
 /// The function for a command. The variant says how many arguments it takes, so that it gets each of them as a parameter.
 enum Handler {
-    Any(fn(&mut Call<'_>, &[Bytes]) -> Outcome),
-    Group(&'static [Command]),
-    None(fn(&mut Call<'_>) -> Outcome),
-    One(fn(&mut Call<'_>, &Bytes) -> Outcome),
-    OneOrMore(fn(&mut Call<'_>, &Bytes, &[Bytes]) -> Outcome),
-    Three(fn(&mut Call<'_>, &Bytes, &Bytes, &Bytes) -> Outcome),
-    Two(fn(&mut Call<'_>, &Bytes, &Bytes) -> Outcome),
-    TwoOrMore(fn(&mut Call<'_>, &Bytes, &Bytes, &[Bytes]) -> Outcome),
+    Any(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
+    Group(&'static [CommandSpec]),
+    None(fn(&mut Call<'_>) -> CommandResult),
+    One(fn(&mut Call<'_>, &Bytes) -> CommandResult),
+    OneOrMore(fn(&mut Call<'_>, &Bytes, &[Bytes]) -> CommandResult),
+    Three(fn(&mut Call<'_>, &Bytes, &Bytes, &Bytes) -> CommandResult),
+    Two(fn(&mut Call<'_>, &Bytes, &Bytes) -> CommandResult),
+    TwoOrMore(fn(&mut Call<'_>, &Bytes, &Bytes, &[Bytes]) -> CommandResult),
 }
 
 impl Handler {
@@ -103,16 +103,16 @@ impl Handler {
 }
 
 /// A command that needs the password, if there is one.
-const fn closed(name: &'static str, handler: Handler) -> Command {
-    Command {
+const fn closed(name: &'static str, handler: Handler) -> CommandSpec {
+    CommandSpec {
         name,
         open: false,
         handler,
     }
 }
 
-const fn open(name: &'static str, handler: Handler) -> Command {
-    Command {
+const fn open(name: &'static str, handler: Handler) -> CommandSpec {
+    CommandSpec {
         name,
         open: true,
         handler,
@@ -120,7 +120,7 @@ const fn open(name: &'static str, handler: Handler) -> Command {
 }
 
 /// In alphabetical order, because the search is binary.
-const COMMANDS: &[Command] = &[
+const COMMANDS: &[CommandSpec] = &[
     closed("asking", Handler::None(server::asking)),
     open("auth", Handler::OneOrMore(connection::auth)),
     closed("client", Handler::Group(CLIENT)),
@@ -162,23 +162,23 @@ const COMMANDS: &[Command] = &[
     closed("zscore", Handler::Two(keys::zscore)),
 ];
 
-const CLIENT: &[Command] = &[
+const CLIENT: &[CommandSpec] = &[
     closed("getname", Handler::None(connection::getname)),
     closed("id", Handler::None(connection::id)),
     closed("kill", Handler::OneOrMore(connection::kill)),
     closed("setname", Handler::One(connection::setname)),
 ];
 
-const CLUSTER: &[Command] = &[closed("slots", Handler::None(server::slots))];
+const CLUSTER: &[CommandSpec] = &[closed("slots", Handler::None(server::slots))];
 
-const SCRIPT: &[Command] = &[
+const SCRIPT: &[CommandSpec] = &[
     closed("exists", Handler::OneOrMore(script::exists)),
     closed("flush", Handler::Any(script::flush)),
     closed("load", Handler::One(script::load)),
 ];
 
 /// Runs a request, which is the name of a command and its arguments.
-pub(crate) fn execute(call: &mut Call<'_>, request: &[Bytes]) -> Outcome {
+pub(crate) fn execute(call: &mut Call<'_>, request: &[Bytes]) -> CommandResult {
     let (name, arguments) = request.split_first().ok_or(Failure::SYNTAX)?;
     let command = find(COMMANDS, name)
         .ok_or_else(|| Failure::unknown_command(name, arguments.iter().map(AsRef::as_ref)))?;
@@ -198,7 +198,7 @@ pub(crate) fn execute(call: &mut Call<'_>, request: &[Bytes]) -> Outcome {
     )
 }
 
-fn find(commands: &'static [Command], name: &[u8]) -> Option<&'static Command> {
+fn find(commands: &'static [CommandSpec], name: &[u8]) -> Option<&'static CommandSpec> {
     let lower = || name.iter().map(u8::to_ascii_lowercase);
     let index = commands
         .binary_search_by(|command| command.name.bytes().cmp(lower()))
@@ -207,7 +207,12 @@ fn find(commands: &'static [Command], name: &[u8]) -> Option<&'static Command> {
 }
 
 /// Checks the number of arguments before the password, as Redis does.
-fn run(call: &mut Call<'_>, command: &Command, name: &str, arguments: &[Bytes]) -> Outcome {
+fn run(
+    call: &mut Call<'_>,
+    command: &CommandSpec,
+    name: &str,
+    arguments: &[Bytes],
+) -> CommandResult {
     if !command.handler.accepts(arguments.len()) {
         return Err(Failure::arity(name));
     }

@@ -8,9 +8,9 @@ use crate::channels::Scope;
 use crate::cluster::ClusterView;
 use crate::command::left;
 use crate::node::Node;
-use crate::replicas::{Offset, Replication};
+use crate::replicas::{Offset, ReplicaProgress};
 use crate::session::ConnectionId;
-use crate::store::{Expiry, Key, Store, Value};
+use crate::store::{Data, Expiry, Key, Store};
 use crate::time::ServerTime;
 
 /// The value of a key.
@@ -42,8 +42,8 @@ impl Node {
         let (value, expiry) = self.world.store.peek(&Key::new(0, name), now)?;
         Some(Look {
             value: match value {
-                Value::List(_) | Value::Scores(_) => None,
-                Value::String(text) => Some(text.clone()),
+                Data::List(_) | Data::Scores(_) => None,
+                Data::String(text) => Some(text.clone()),
             },
             expires: match expiry {
                 Expiry::At(deadline) => Some(deadline),
@@ -172,7 +172,7 @@ impl Node {
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
         let replicas = self.world.config.replicas;
-        self.world.replication = Replication::lagging(replicas.into());
+        self.world.replication = ReplicaProgress::lagging(replicas.into());
     }
 
     /// The position of the last change. It moves only if replicas lag.
@@ -184,7 +184,7 @@ impl Node {
     /// Reports that a replica (counted from 0) has all changes of this incarnation up to `offset`. Ignores an unknown
     /// replica or an older position.
     pub fn handle_heard(&mut self, replica: usize, offset: Offset) {
-        if let Replication::Lagging { heard, .. } = &mut self.world.replication
+        if let ReplicaProgress::Lagging { heard, .. } = &mut self.world.replication
             && let Some(heard) = heard.get_mut(replica)
         {
             *heard = offset.max(*heard);

@@ -30,18 +30,18 @@ use crate::time::ServerTime;
 /// ```
 #[derive(Clone, Debug)]
 pub struct MemoryNode {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<MemoryState>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct MemoryState {
     node: Node,
     now: ServerTime,
     /// Messages that the connections have not received yet.
     told: BTreeMap<ConnectionId, BytesMut>,
 }
 
-impl Shared {
+impl MemoryState {
     /// Keeps messages for other connections.
     fn keep_pushes(&mut self) {
         while let Some((connection, bytes)) = self.node.poll_push() {
@@ -55,7 +55,7 @@ impl MemoryNode {
     #[must_use]
     pub fn new(config: Config, now: ServerTime) -> Self {
         Self {
-            shared: Arc::new(Mutex::new(Shared {
+            shared: Arc::new(Mutex::new(MemoryState {
                 node: Node::new(config, now),
                 now,
                 told: BTreeMap::new(),
@@ -107,7 +107,7 @@ pub struct MemoryConnection {
     input: BytesMut,
     /// Replies that were not received yet.
     output: BytesMut,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<MemoryState>>,
 }
 
 /// Why a command has no reply.

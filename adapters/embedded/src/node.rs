@@ -9,11 +9,11 @@ use crate::channels::Channels;
 use crate::cluster::ClusterView;
 use crate::command::{self, Call};
 use crate::config::Config;
-use crate::replicas::{Replication, Wait};
-use crate::reply::Answer;
+use crate::replicas::{PendingWait, ReplicaProgress};
+use crate::reply::Response;
 use crate::request::Bounds;
 use crate::script::Loaded;
-use crate::session::{ConnectionId, Session};
+use crate::session::{ConnectionId, Peer};
 use crate::store::Store;
 use crate::time::ServerTime;
 
@@ -46,7 +46,7 @@ pub struct Node {
     closed: VecDeque<ConnectionId>,
     next_id: ConnectionId,
     /// Boxed, because each session is taken out of the map while it is served.
-    pub(crate) sessions: BTreeMap<ConnectionId, Box<Session>>,
+    pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
     /// Connections with messages for [`Node::poll_push`].
     pub(crate) told: BTreeSet<ConnectionId>,
     pub(crate) world: World,
@@ -59,7 +59,7 @@ pub(crate) struct World {
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<ClusterView>,
     pub(crate) config: Config,
-    pub(crate) replication: Replication,
+    pub(crate) replication: ReplicaProgress,
     pub(crate) scripts: Loaded,
     pub(crate) started: ServerTime,
     pub(crate) store: Store,
@@ -125,7 +125,7 @@ impl Node {
             told: BTreeSet::new(),
             world: World {
                 channels: Channels::default(),
-                replication: Replication::Prompt(config.replicas),
+                replication: ReplicaProgress::Prompt(config.replicas),
                 cluster: None,
                 scripts: Loaded::new(),
                 started: now,
@@ -166,7 +166,7 @@ impl Node {
         }
         let id = self.next_id;
         self.next_id = id.next();
-        let session = Session::new(id, self.world.config.password.is_none());
+        let session = Peer::new(id, self.world.config.password.is_none());
         self.sessions.insert(id, Box::new(session));
         Ok(id)
     }
@@ -232,7 +232,7 @@ impl Node {
     }
 
     /// The connections that wait for replicas.
-    pub(crate) fn waits(&self) -> impl Iterator<Item = (ConnectionId, Wait)> {
+    pub(crate) fn waits(&self) -> impl Iterator<Item = (ConnectionId, PendingWait)> {
         let sessions = self.sessions.iter();
         sessions.filter_map(|(id, session)| Some((*id, session.waiting?)))
     }
@@ -240,7 +240,7 @@ impl Node {
     fn serve(
         &mut self,
         now: ServerTime,
-        session: &mut Session,
+        session: &mut Peer,
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Progress {
@@ -256,7 +256,7 @@ impl Node {
                     return Progress::Waiting;
                 };
                 session.waiting = None;
-                Answer::from(heard).encode(output, session.protocol);
+                Response::from(heard).encode(output, session.protocol);
             }
             let bounds = Bounds::new(limits, session.authenticated);
             let outcome = match session.parser.next(input, bounds) {
@@ -292,7 +292,7 @@ impl Node {
     }
 }
 
-fn take_pushed(session: &mut Session, output: &mut BytesMut) {
+fn take_pushed(session: &mut Peer, output: &mut BytesMut) {
     output.extend_from_slice(&session.pushed);
     session.pushed.clear();
 }

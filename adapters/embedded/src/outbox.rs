@@ -15,7 +15,7 @@ use crate::session::ConnectionId;
 #[derive(Debug)]
 pub(crate) struct Outbox {
     socket: TcpStream,
-    pending: Mutex<Pending>,
+    pending: Mutex<Unwritten>,
     /// Wakes the second thread.
     news: Condvar,
     /// Locked while bytes are written, to keep them in order.
@@ -24,7 +24,7 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Debug, Default)]
-struct Pending {
+struct Unwritten {
     bytes: BytesMut,
     ended: bool,
 }

@@ -17,7 +17,7 @@ impl Offset {
 
 /// The replicas of the node, for `WAIT`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Replication {
+pub(crate) enum ReplicaProgress {
     /// The caller reports the progress of each replica.
     Lagging { heard: Vec<Offset>, written: Offset },
     /// This many replicas, which are always up to date. Changes are not counted, so that nodes with the same keys are equal.
@@ -26,7 +26,7 @@ pub(crate) enum Replication {
 
 /// A `WAIT` that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Wait {
+pub(crate) struct PendingWait {
     /// How many replicas it waits for.
     pub(crate) replicas: usize,
     /// The position that they must have reached.
@@ -35,7 +35,7 @@ pub(crate) struct Wait {
     pub(crate) until: Option<ServerTime>,
 }
 
-impl Replication {
+impl ReplicaProgress {
     /// The replicas after a restart of the node. They have nothing yet.
     pub(crate) fn restarted(&self) -> Self {
         match self {
@@ -67,7 +67,7 @@ impl Replication {
     }
 
     /// The answer to a `WAIT`; `None` if it must still wait. It never waits for more replicas than the node has.
-    pub(crate) fn answer(&self, wait: Wait, now: ServerTime) -> Option<usize> {
+    pub(crate) fn answer(&self, wait: PendingWait, now: ServerTime) -> Option<usize> {
         let (there, heard) = match self {
             Self::Lagging { heard, .. } => {
                 let there = heard.iter().filter(|heard| **heard >= wait.offset);

@@ -7,30 +7,30 @@ use quorlock_core::{Endpoint, server::HashSlot};
 use quorlock_resp::{Protocol, encode};
 
 /// The result of a command: a reply or an error.
-pub(crate) type Outcome = Result<Answer, Failure>;
+pub(crate) type CommandResult = Result<Response, Failure>;
 
 /// A reply that is not an error. The protocol of the session determines its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Array(Vec<Answer>),
+pub(crate) enum Response {
+    Array(Vec<Response>),
     Bulk(Bytes),
     Integer(i64),
     /// In RESP2, an array of keys and values in turn.
-    Map(Vec<(Answer, Answer)>),
+    Map(Vec<(Response, Response)>),
     /// In RESP2, a null bulk string.
     Null,
     /// A message, or the reply to `SUBSCRIBE`. In RESP2, an array.
-    Push(Vec<Answer>),
+    Push(Vec<Response>),
     /// A double without a fraction. In RESP2, a bulk string.
     Score(i64),
     /// Several replies to one command, or none yet.
-    Sequence(Vec<Answer>),
+    Sequence(Vec<Response>),
     Simple(&'static str),
     /// A verbatim string with the format `txt`. In RESP2, a bulk string.
     Text(Bytes),
 }
 
-impl Answer {
+impl Response {
     pub(crate) const OK: Self = Self::Simple("OK");
 
     /// Appends the bytes of the reply. The recursion is only as deep as the replies that commands build.
@@ -71,26 +71,26 @@ impl Answer {
     }
 }
 
-impl From<i64> for Answer {
+impl From<i64> for Response {
     fn from(value: i64) -> Self {
         Self::Integer(value)
     }
 }
 
-impl From<bool> for Answer {
+impl From<bool> for Response {
     /// 1 or 0, like the counts of commands.
     fn from(done: bool) -> Self {
         Self::Integer(i64::from(done))
     }
 }
 
-impl From<usize> for Answer {
+impl From<usize> for Response {
     fn from(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 }
 
-impl From<&'static str> for Answer {
+impl From<&'static str> for Response {
     fn from(text: &'static str) -> Self {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }

@@ -13,11 +13,11 @@ use quorlock_core::server::script::{
 };
 
 use crate::command::{self, Call, is_flush_mode};
-use crate::reply::{Answer, Failure, Outcome};
+use crate::reply::{CommandResult, Failure, Response};
 use crate::request::integer;
 
 /// A script, and the Rust function for it.
-type Program = (&'static Script, fn(&mut Run<'_, '_>) -> Outcome);
+type Program = (&'static Script, fn(&mut Run<'_, '_>) -> CommandResult);
 
 const PROGRAMS: [Program; 8] = [
     (&ACQUIRE, acquire),
@@ -34,7 +34,12 @@ const PROGRAMS: [Program; 8] = [
 pub(crate) type Loaded = BTreeSet<&'static str>;
 
 /// `EVAL text keys [key ..] [argument ..]`: loads and runs a script.
-pub(crate) fn eval(call: &mut Call<'_>, text: &Bytes, keys: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(crate) fn eval(
+    call: &mut Call<'_>,
+    text: &Bytes,
+    keys: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
     let (keys, arguments) = split(keys, rest)?;
     let (script, function) = compile(text)?;
     call.world.scripts.insert(script.sha);
@@ -42,7 +47,12 @@ pub(crate) fn eval(call: &mut Call<'_>, text: &Bytes, keys: &Bytes, rest: &[Byte
 }
 
 /// `EVALSHA digest keys [key ..] [argument ..]`: runs a script that is loaded.
-pub(crate) fn evalsha(call: &mut Call<'_>, sha: &Bytes, keys: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(crate) fn evalsha(
+    call: &mut Call<'_>,
+    sha: &Bytes,
+    keys: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
     /// The length of a SHA-1 in hexadecimal digits.
     const DIGITS: usize = 40;
     if sha.len() != DIGITS {
@@ -58,25 +68,25 @@ pub(crate) fn evalsha(call: &mut Call<'_>, sha: &Bytes, keys: &Bytes, rest: &[By
     clippy::unnecessary_wraps,
     reason = "it has the signature of all commands, for their table"
 )]
-pub(crate) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(crate) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     let digests = core::iter::once(first).chain(rest);
     let known = digests.map(|digest| find(call, digest).is_some().into());
-    Ok(Answer::Array(known.collect()))
+    Ok(Response::Array(known.collect()))
 }
 
 /// `SCRIPT FLUSH [SYNC|ASYNC]`.
-pub(crate) fn flush(call: &mut Call<'_>, mode: &[Bytes]) -> Outcome {
+pub(crate) fn flush(call: &mut Call<'_>, mode: &[Bytes]) -> CommandResult {
     if !is_flush_mode(mode) {
         return Err(Failure::fixed(
             "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
         ));
     }
     call.world.scripts.clear();
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
 /// `SCRIPT LOAD text`: answers with the digest.
-pub(crate) fn load(call: &mut Call<'_>, text: &Bytes) -> Outcome {
+pub(crate) fn load(call: &mut Call<'_>, text: &Bytes) -> CommandResult {
     let (script, _) = compile(text)?;
     call.world.scripts.insert(script.sha);
     Ok(script.sha.into())
@@ -126,7 +136,7 @@ struct Run<'r, 'n> {
 }
 
 /// Why a lock is not granted: the code and the value of the reply.
-type Refusal = (i64, i64);
+type RefusalCode = (i64, i64);
 
 impl<'r, 'n> Run<'r, 'n> {
     fn new(call: &'r mut Call<'n>, keys: &'r [Bytes], arguments: &'r [Bytes]) -> Self {
@@ -161,14 +171,14 @@ impl<'r, 'n> Run<'r, 'n> {
         self.call.now.as_micros().cast_signed()
     }
 
-    fn redis(&mut self, words: &[&[u8]]) -> Outcome {
+    fn redis(&mut self, words: &[&[u8]]) -> CommandResult {
         let words: Vec<Bytes> = words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         command::execute(self.call, &words)
     }
 
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Failure> {
         let answer = self.redis(&[b"GET", key])?;
-        Ok(if let Answer::Bulk(text) = answer {
+        Ok(if let Response::Bulk(text) = answer {
             Some(text)
         } else {
             None
@@ -177,19 +187,19 @@ impl<'r, 'n> Run<'r, 'n> {
 
     fn pttl(&mut self, key: &[u8]) -> Result<i64, Failure> {
         let answer = self.redis(&[b"PTTL", key])?;
-        Ok(if let Answer::Integer(left) = answer {
+        Ok(if let Response::Integer(left) = answer {
             left
         } else {
             0
         })
     }
 
-    fn set(&mut self, key: &[u8], value: &[u8], millis: i64) -> Outcome {
+    fn set(&mut self, key: &[u8], value: &[u8], millis: i64) -> CommandResult {
         self.redis(&[b"SET", key, value, b"PX", millis.to_string().as_bytes()])
     }
 
     /// Gives the lock to the owner `ARGV[1]`, with the lease `ARGV[2]`.
-    fn take(&mut self, lock: &[u8]) -> Outcome {
+    fn take(&mut self, lock: &[u8]) -> CommandResult {
         let (owner, lease) = (self.text(1)?, self.number(2)?);
         self.set(lock, owner, lease)
     }
@@ -216,7 +226,7 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// `refuse_command` of the scripts. `armed` is the number of the key that shows whether the node is armed.
-    fn refuse_command(&mut self, armed: usize) -> Result<Option<Refusal>, Failure> {
+    fn refuse_command(&mut self, armed: usize) -> Result<Option<RefusalCode>, Failure> {
         if let Some(text) = self.optional(4)
             && self.get(self.key(armed)?)?.as_ref() != Some(text)
         {
@@ -227,7 +237,7 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// `refuse_token` of the scripts.
-    fn refuse_token(&mut self, locks: usize) -> Result<Option<Refusal>, Failure> {
+    fn refuse_token(&mut self, locks: usize) -> Result<Option<RefusalCode>, Failure> {
         if self.optional(5).is_none() {
             return Ok(None);
         }
@@ -236,7 +246,7 @@ impl<'r, 'n> Run<'r, 'n> {
         let mut highest = 0;
         for number in 7..7 + locks {
             let score = self.redis(&[b"ZSCORE", counters, self.text(number)?])?;
-            if let Answer::Score(score) = score {
+            if let Response::Score(score) = score {
                 highest = score.max(highest);
             }
         }
@@ -262,11 +272,11 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// The reply: `{code, value, clock of the server}`.
-    fn answer(&self, (code, value): Refusal) -> Answer {
-        Answer::Array([code, value, self.us()].map(Answer::Integer).into())
+    fn answer(&self, (code, value): RefusalCode) -> Response {
+        Response::Array([code, value, self.us()].map(Response::Integer).into())
     }
 
-    fn granted(&self) -> Answer {
+    fn granted(&self) -> Response {
         self.answer((1, 0))
     }
 }
@@ -318,7 +328,7 @@ impl<'r> Survey<'r> {
     }
 }
 
-fn acquire(run: &mut Run<'_, '_>) -> Outcome {
+fn acquire(run: &mut Run<'_, '_>) -> CommandResult {
     let count = run.arguments.len().checked_sub(6);
     let count = count.filter(|count| *count > 0).ok_or(Failure::NOT_OURS)?;
     if let Some(refusal) = run.refuse_command(count + 1)? {
@@ -334,7 +344,7 @@ fn acquire(run: &mut Run<'_, '_>) -> Outcome {
     for lock in locks {
         let (owner, lease) = (run.text(1)?, run.text(2)?);
         let taken = run.redis(&[b"SET", lock, owner, b"NX", b"PX", lease])?;
-        if taken == Answer::Null {
+        if taken == Response::Null {
             let left = run.pttl(lock)?;
             run.lengthen(lock, left)?;
         }
@@ -342,7 +352,7 @@ fn acquire(run: &mut Run<'_, '_>) -> Outcome {
     Ok(run.granted())
 }
 
-fn extend(run: &mut Run<'_, '_>) -> Outcome {
+fn extend(run: &mut Run<'_, '_>) -> CommandResult {
     let survey = Survey::of(run, run.keys)?;
     if let Some(longest) = survey.longest {
         return Ok(run.answer((-1, longest)));
@@ -356,7 +366,7 @@ fn extend(run: &mut Run<'_, '_>) -> Outcome {
     Ok(run.granted())
 }
 
-fn hand_over(run: &mut Run<'_, '_>) -> Outcome {
+fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
     let lock = run.key(1)?;
     let holder = run.get(lock)?;
     let released = compare(holder.as_ref(), run.text(8)?);
@@ -375,20 +385,20 @@ fn hand_over(run: &mut Run<'_, '_>) -> Outcome {
         run.publish(9, 10, b"free");
     }
     let mut answer = run.answer(refusal.unwrap_or((1, 0)));
-    if let Answer::Array(items) = &mut answer {
+    if let Response::Array(items) = &mut answer {
         items.push(released.into());
     }
     Ok(answer)
 }
 
-fn inspect(run: &mut Run<'_, '_>) -> Outcome {
+fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
     let lock = run.key(1)?;
     let (owner, left) = (run.get(lock)?, run.pttl(lock)?);
-    let owner = owner.map_or(Answer::Null, Answer::Bulk);
-    Ok(Answer::Array(vec![owner, left.into()]))
+    let owner = owner.map_or(Response::Null, Response::Bulk);
+    Ok(Response::Array(vec![owner, left.into()]))
 }
 
-fn release(run: &mut Run<'_, '_>) -> Outcome {
+fn release(run: &mut Run<'_, '_>) -> CommandResult {
     let (locks, mut codes) = (run.keys, Vec::new());
     for (place, lock) in locks.iter().enumerate() {
         let holder = run.get(lock).unwrap_or(None);
@@ -402,14 +412,14 @@ fn release(run: &mut Run<'_, '_>) -> Outcome {
     for place in released {
         run.publish(locks.len() + place + 1, 2 * locks.len() + 1, b"free");
     }
-    Ok(Answer::Array(
-        codes.into_iter().map(Answer::Integer).collect(),
+    Ok(Response::Array(
+        codes.into_iter().map(Response::Integer).collect(),
     ))
 }
 
 /// Arms the node, unless it may have forgotten a lock. The key of an armed node contains `A:<run id>:<longest lease>`.
 /// During a quarantine, it contains `Q:<run id>:<longest lease>:<start in µs>`.
-fn arm(run: &mut Run<'_, '_>) -> Outcome {
+fn arm(run: &mut Run<'_, '_>) -> CommandResult {
     let (key, us) = (run.key(1)?, run.us());
     let (run_id, max_ttl) = (run.text(1)?, run.text(2)?);
     let armed = [b"A:", run_id.as_ref(), b":", max_ttl].concat();
@@ -447,7 +457,7 @@ fn arm(run: &mut Run<'_, '_>) -> Outcome {
 }
 
 /// A place in the queue of a lock. Its text is the name of the waiter, a colon, and the end of the place.
-struct Place<'q> {
+struct QueueEntry<'q> {
     text: &'q [u8],
     waiter: &'q [u8],
     /// When the place ends, by the clock of the server in microseconds.
@@ -461,8 +471,8 @@ const WAITER: usize = 66;
 /// The most places in a queue.
 const MOST: usize = 256;
 
-fn places(queue: &[u8]) -> impl Iterator<Item = Place<'_>> {
-    queue.chunks(PLACE).map(|text| Place {
+fn places(queue: &[u8]) -> impl Iterator<Item = QueueEntry<'_>> {
+    queue.chunks(PLACE).map(|text| QueueEntry {
         text,
         waiter: text.get(..WAITER).unwrap_or(text),
         ends: text
@@ -472,7 +482,7 @@ fn places(queue: &[u8]) -> impl Iterator<Item = Place<'_>> {
     })
 }
 
-fn acquire_fair(run: &mut Run<'_, '_>) -> Outcome {
+fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
     if let Some(refusal) = run.refuse_command(2)? {
         return Ok(run.answer(refusal));
     }
@@ -487,7 +497,7 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> Outcome {
     let waiter = run.text(8)?;
     let text = run.get(queue)?.unwrap_or_default();
     let others = places(&text).filter(|place| place.waiter != waiter && place.ends > us);
-    let others: Vec<Place<'_>> = others.collect();
+    let others: Vec<QueueEntry<'_>> = others.collect();
     let first = others.iter().min_by_key(|place| place.waiter);
     let is_first = first.is_none_or(|first| !waiter.is_empty() && **waiter < *first.waiter);
     if held == 0 && is_first {
@@ -512,13 +522,13 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> Outcome {
     }))
 }
 
-fn release_fair(run: &mut Run<'_, '_>) -> Outcome {
+fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let (lock, queue, us) = (run.key(1)?, run.key(2)?, run.us());
     let holder = run.get(lock)?;
     let released = compare(holder.as_ref(), run.text(1)?);
     let waiter = run.text(2)?;
     let text = run.get(queue)?.unwrap_or_default();
-    let others: Vec<Place<'_>> = places(&text).filter(|it| it.waiter != waiter).collect();
+    let others: Vec<QueueEntry<'_>> = places(&text).filter(|it| it.waiter != waiter).collect();
     let had_place = places(&text).count() > others.len();
     let waiting = others.iter().filter(|place| place.ends > us);
     let first = waiting.map(|place| place.waiter).min();

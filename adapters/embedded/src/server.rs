@@ -36,11 +36,11 @@ use crate::time::ServerTime;
 pub struct Server {
     acceptor: Option<JoinHandle<()>>,
     address: SocketAddr,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<ServerState>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ServerState {
     node: Node,
     /// The outboxes of all open connections. An outbox can also close its connection.
     outboxes: BTreeMap<ConnectionId, Arc<Outbox>>,
@@ -76,7 +76,7 @@ impl Server {
             ));
         }
         let output = config.limits.output;
-        let shared = Arc::new(Mutex::new(Shared {
+        let shared = Arc::new(Mutex::new(ServerState {
             node: Node::new(config, ServerTime::system()),
             outboxes: BTreeMap::new(),
             output,
@@ -158,7 +158,7 @@ impl Drop for Server {
 }
 
 /// Accepts connections until the server stops, then waits for their threads.
-fn accept(listener: &TcpListener, shared: &Arc<Mutex<Shared>>) {
+fn accept(listener: &TcpListener, shared: &Arc<Mutex<ServerState>>) {
     let mut workers: Vec<JoinHandle<()>> = Vec::new();
     loop {
         let accepted = listener.accept();
@@ -179,7 +179,10 @@ fn accept(listener: &TcpListener, shared: &Arc<Mutex<Shared>>) {
 }
 
 /// Starts a thread for a connection, or refuses it with an error reply.
-fn admit(mut stream: TcpStream, shared: &Arc<Mutex<Shared>>) -> io::Result<Option<JoinHandle<()>>> {
+fn admit(
+    mut stream: TcpStream,
+    shared: &Arc<Mutex<ServerState>>,
+) -> io::Result<Option<JoinHandle<()>>> {
     stream.set_nodelay(true)?;
     let second = stream.try_clone()?;
     let outbox = Arc::new(Outbox::new(second));
@@ -210,7 +213,7 @@ fn serve(
     stream: &mut TcpStream,
     id: ConnectionId,
     outbox: &Outbox,
-    shared: &Mutex<Shared>,
+    shared: &Mutex<ServerState>,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
     let mut input = BytesMut::new();
@@ -260,7 +263,7 @@ fn serve(
     }
 }
 
-impl Shared {
+impl ServerState {
     /// Whether the node answers nothing at the moment.
     const fn stands_still(&self) -> bool {
         self.frozen && !self.stopping
@@ -296,7 +299,7 @@ impl Shared {
     }
 }
 
-fn forget(shared: &Mutex<Shared>, id: ConnectionId) {
+fn forget(shared: &Mutex<ServerState>, id: ConnectionId) {
     let mut shared = lock(shared);
     shared.node.disconnect(id);
     shared.outboxes.remove(&id);

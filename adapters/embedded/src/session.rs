@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_resp::Protocol;
 
 use crate::channels::Channel;
-use crate::replicas::{Offset, Wait};
+use crate::replicas::{Offset, PendingWait};
 use crate::reply::Failure;
 use crate::request::Parser;
 
@@ -43,7 +43,7 @@ impl fmt::Display for ConnectionId {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Session {
+pub(crate) struct Peer {
     /// The node serves the next command even if its slot is still moving here.
     pub(crate) asking: bool,
     pub(crate) authenticated: bool,
@@ -62,10 +62,10 @@ pub(crate) struct Session {
     /// The position of the last change, by any connection, when this one had its last reply. `WAIT` waits for it.
     pub(crate) seen: Offset,
     /// The `WAIT` that blocks this connection.
-    pub(crate) waiting: Option<Wait>,
+    pub(crate) waiting: Option<PendingWait>,
 }
 
-impl Session {
+impl Peer {
     pub(crate) fn new(id: ConnectionId, authenticated: bool) -> Self {
         Self {
             asking: false,

@@ -28,7 +28,7 @@ impl Expiry {
 /// The value of a key. Locks are strings, and fencing tokens are scores of a sorted set. Lists are for tests that need a key
 /// of a wrong type.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Value {
+pub(crate) enum Data {
     List(VecDeque<Bytes>),
     /// A sorted set, in which all scores are whole numbers.
     Scores(BTreeMap<Bytes, i64>),
@@ -38,7 +38,7 @@ pub(crate) enum Value {
 /// The memory that a key or an element counts for, besides its contents.
 pub(crate) const OVERHEAD: usize = 64;
 
-impl Value {
+impl Data {
     /// The name of the type, as in `TYPE`.
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
@@ -79,14 +79,14 @@ impl Key {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum End {
+pub(crate) enum ListEnd {
     Left,
     Right,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Entry {
-    value: Value,
+    value: Data,
     expiry: Expiry,
 }
 
@@ -130,7 +130,7 @@ impl Store {
     pub(crate) fn insert(
         &mut self,
         key: &Key,
-        value: Value,
+        value: Data,
         expiry: Expiry,
         now: ServerTime,
     ) -> Result<(), Failure> {
@@ -152,18 +152,18 @@ impl Store {
         &mut self,
         key: &Key,
         elements: &[&Bytes],
-        end: End,
+        end: ListEnd,
         now: ServerTime,
     ) -> Result<usize, Failure> {
         let bytes = elements.iter().map(|it| it.len() + OVERHEAD).sum();
-        let Value::List(list) = self.grow(key, Value::List([].into()), bytes, now)? else {
+        let Data::List(list) = self.grow(key, Data::List([].into()), bytes, now)? else {
             return Err(Failure::WRONG_TYPE);
         };
         for element in elements {
             let element = Bytes::copy_from_slice(element);
             match end {
-                End::Left => list.push_front(element),
-                End::Right => list.push_back(element),
+                ListEnd::Left => list.push_front(element),
+                ListEnd::Right => list.push_back(element),
             }
         }
         Ok(list.len())
@@ -181,10 +181,10 @@ impl Store {
         now: ServerTime,
     ) -> Result<(), Failure> {
         let bytes = match self.value(key, now) {
-            Some(Value::Scores(scores)) if scores.contains_key(member) => 0,
+            Some(Data::Scores(scores)) if scores.contains_key(member) => 0,
             _ => member.len() + OVERHEAD,
         };
-        let Value::Scores(scores) = self.grow(key, Value::Scores([].into()), bytes, now)? else {
+        let Data::Scores(scores) = self.grow(key, Data::Scores([].into()), bytes, now)? else {
             return Err(Failure::WRONG_TYPE);
         };
         scores.insert(Bytes::copy_from_slice(member), score);
@@ -195,10 +195,10 @@ impl Store {
     fn grow(
         &mut self,
         key: &Key,
-        empty: Value,
+        empty: Data,
         bytes: usize,
         now: ServerTime,
-    ) -> Result<&mut Value, Failure> {
+    ) -> Result<&mut Data, Failure> {
         let known = self.value(key, now);
         if known.is_some_and(|value| value.type_name() != empty.type_name()) {
             return Err(Failure::WRONG_TYPE);
@@ -216,7 +216,7 @@ impl Store {
     }
 
     /// The value of a key that has not expired.
-    pub(crate) fn value(&mut self, key: &Key, now: ServerTime) -> Option<&Value> {
+    pub(crate) fn value(&mut self, key: &Key, now: ServerTime) -> Option<&Data> {
         self.live(key, now).map(|entry| &entry.value)
     }
 
@@ -226,7 +226,7 @@ impl Store {
     }
 
     /// The value and expiry of a key that has not expired. Does not remove an expired one.
-    pub(crate) fn peek(&self, key: &Key, now: ServerTime) -> Option<(&Value, Expiry)> {
+    pub(crate) fn peek(&self, key: &Key, now: ServerTime) -> Option<(&Data, Expiry)> {
         let entry = self.entries.get(key)?;
         (!entry.expiry.is_past(now)).then_some((&entry.value, entry.expiry))
     }
@@ -312,15 +312,15 @@ impl Store {
     }
 
     /// Stores an entry. It copies the bytes: an argument is a slice of a larger buffer, which would stay in memory.
-    fn put(&mut self, key: &Key, value: Value, expiry: Expiry) {
+    fn put(&mut self, key: &Key, value: Data, expiry: Expiry) {
         self.take(key);
         let key = Key {
             database: key.database,
             name: Bytes::copy_from_slice(&key.name),
         };
         let value = match value {
-            Value::String(bytes) => Value::String(Bytes::copy_from_slice(&bytes)),
-            Value::List(_) | Value::Scores(_) => value,
+            Data::String(bytes) => Data::String(Bytes::copy_from_slice(&bytes)),
+            Data::List(_) | Data::Scores(_) => value,
         };
         self.used += cost(&key) + value.size();
         if let Expiry::At(deadline) = expiry {
@@ -377,8 +377,8 @@ mod tests {
         Key::new(0, &Bytes::from_static(name.as_bytes()))
     }
 
-    fn text(text: &'static str) -> Value {
-        Value::String(Bytes::from_static(text.as_bytes()))
+    fn text(text: &'static str) -> Data {
+        Data::String(Bytes::from_static(text.as_bytes()))
     }
 
     #[test]
@@ -439,7 +439,7 @@ mod tests {
     #[test]
     fn memory_is_charged_and_given_back() {
         let mut store = Store::new(SMALL);
-        let large = Value::String(Bytes::from(vec![0; 900]));
+        let large = Data::String(Bytes::from(vec![0; 900]));
         store
             .insert(&key("k"), large.clone(), Expiry::Never, at(0))
             .unwrap();
@@ -461,17 +461,17 @@ mod tests {
     fn lists_grow_at_both_ends_up_to_the_limit() {
         let mut store = Store::new(SMALL);
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-        assert_eq!(store.push(&key("l"), &[&a], End::Right, at(0)), Ok(1));
-        assert_eq!(store.push(&key("l"), &[&b], End::Left, at(0)), Ok(2));
+        assert_eq!(store.push(&key("l"), &[&a], ListEnd::Right, at(0)), Ok(1));
+        assert_eq!(store.push(&key("l"), &[&b], ListEnd::Left, at(0)), Ok(2));
         assert_eq!(
             store.value(&key("l"), at(0)),
-            Some(&Value::List([b, a.clone()].into()))
+            Some(&Data::List([b, a.clone()].into()))
         );
         assert_eq!(store.used(), 1 + OVERHEAD + 2 * (1 + OVERHEAD));
 
         let many = vec![&a; 20];
         assert_eq!(
-            store.push(&key("m"), &many, End::Right, at(0)),
+            store.push(&key("m"), &many, ListEnd::Right, at(0)),
             Err(Failure::OUT_OF_MEMORY)
         );
         assert!(store.value(&key("m"), at(0)).is_none());
@@ -479,7 +479,7 @@ mod tests {
             .insert(&key("s"), text("v"), Expiry::Never, at(0))
             .unwrap();
         assert_eq!(
-            store.push(&key("s"), &[&a], End::Right, at(0)),
+            store.push(&key("s"), &[&a], ListEnd::Right, at(0)),
             Err(Failure::WRONG_TYPE)
         );
     }
@@ -489,7 +489,7 @@ mod tests {
         let mut store = Store::new(Limits::DEFAULT);
         let name = Bytes::from_static(b"k");
         for database in 0..3 {
-            let value = Value::String(Bytes::from(vec![database]));
+            let value = Data::String(Bytes::from(vec![database]));
             store
                 .insert(&Key::new(database, &name), value, Expiry::Never, at(0))
                 .unwrap();

@@ -141,7 +141,7 @@ fn try_once(
     let done = AtomicBool::new(false);
     let (ended, seen) = thread::scope(|scope| {
         let watcher = scope.spawn(|| watch(&servers, &task.key, &done, trouble));
-        let end = End(&done);
+        let end = StopOnDrop(&done);
         let ended = run(&task);
         drop(end);
         (ended, watcher.join())
@@ -151,9 +151,9 @@ fn try_once(
 }
 
 /// Ends the thread that watches the nodes when this is dropped, even if the loop panics.
-struct End<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }

@@ -74,7 +74,7 @@ pub struct AllOrNothing {
     /// The state of the random number generator.
     random: u64,
     parts: Vec<Standing>,
-    phase: Phase,
+    phase: OverallState,
     /// How many times all parts were released.
     retreats: u32,
     steps: VecDeque<NextStep>,
@@ -126,7 +126,7 @@ enum Standing {
 
 /// The state of the whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Phase {
+enum OverallState {
     /// All parts that are not held are being tried.
     Gathering { since: Instant },
     /// The caller has got the last step.
@@ -150,7 +150,7 @@ impl AllOrNothing {
             patience,
             random: seed,
             parts: vec![Standing::Idle; parts],
-            phase: Phase::Over,
+            phase: OverallState::Over,
             retreats: 0,
             steps: VecDeque::new(),
             now,
@@ -176,11 +176,11 @@ impl AllOrNothing {
     /// A part was refused, or a granted part was lost. This does nothing after [`NextStep::Acquired`].
     pub fn handle_refused(&mut self, now: Instant, part: usize, refused: Refused) {
         self.advance(now);
-        if self.phase == Phase::Over || self.standing(part) == Standing::Idle {
+        if self.phase == OverallState::Over || self.standing(part) == Standing::Idle {
             return;
         }
         self.set(part, Standing::Idle);
-        let waited_for = self.phase == Phase::Waiting { part };
+        let waited_for = self.phase == OverallState::Waiting { part };
         let is_final = match refused {
             Refused::ForGood => true,
             Refused::ForNow => waited_for || self.wait == Wait::Try,
@@ -196,15 +196,17 @@ impl AllOrNothing {
             return;
         }
         match self.phase {
-            Phase::Gathering { .. } => {
+            OverallState::Gathering { .. } => {
                 let is_asked = |standing: &Standing| *standing == Standing::Asked;
                 if let Some(silent) = self.parts.iter().position(is_asked) {
                     self.retreat(silent, false);
                 }
             }
-            Phase::Pausing { part, .. } if self.is_late() => self.end(NextStep::Failed { part }),
-            Phase::Pausing { part, .. } => self.wait_for(part),
-            Phase::Over | Phase::Waiting { .. } => {}
+            OverallState::Pausing { part, .. } if self.is_late() => {
+                self.end(NextStep::Failed { part })
+            }
+            OverallState::Pausing { part, .. } => self.wait_for(part),
+            OverallState::Over | OverallState::Waiting { .. } => {}
         }
     }
 
@@ -232,15 +234,15 @@ impl AllOrNothing {
     /// When the phase ends, if it has a fixed end.
     fn due(&self) -> Option<Instant> {
         let due = match self.phase {
-            Phase::Gathering { since } => match self.wait {
+            OverallState::Gathering { since } => match self.wait {
                 Wait::Forever => since + self.patience,
                 Wait::Try => Instant::NEVER,
                 Wait::Until(deadline) => {
                     since + self.patience.min(deadline.duration_since(since) / 2)
                 }
             },
-            Phase::Over | Phase::Waiting { .. } => Instant::NEVER,
-            Phase::Pausing { until, .. } => until,
+            OverallState::Over | OverallState::Waiting { .. } => Instant::NEVER,
+            OverallState::Pausing { until, .. } => until,
         };
         Some(due).filter(|due| *due != Instant::NEVER)
     }
@@ -255,8 +257,8 @@ impl AllOrNothing {
             self.end(NextStep::Acquired);
             return;
         }
-        if !matches!(self.phase, Phase::Gathering { .. }) {
-            self.phase = Phase::Gathering { since: self.now };
+        if !matches!(self.phase, OverallState::Gathering { .. }) {
+            self.phase = OverallState::Gathering { since: self.now };
         }
         let wait = match self.due() {
             Some(due) if self.retreats >= MOST_REFUSALS => Wait::Until(due),
@@ -270,7 +272,7 @@ impl AllOrNothing {
     }
 
     fn wait_for(&mut self, part: usize) {
-        self.phase = Phase::Waiting { part };
+        self.phase = OverallState::Waiting { part };
         self.ask(part, self.wait);
     }
 
@@ -300,7 +302,7 @@ impl AllOrNothing {
         if until == self.now {
             self.wait_for(part);
         } else {
-            self.phase = Phase::Pausing { part, until };
+            self.phase = OverallState::Pausing { part, until };
         }
     }
 
@@ -311,8 +313,10 @@ impl AllOrNothing {
             return Duration::ZERO;
         };
         let answered_in = match self.phase {
-            Phase::Gathering { since } => self.now.duration_since(since),
-            Phase::Over | Phase::Pausing { .. } | Phase::Waiting { .. } => Duration::ZERO,
+            OverallState::Gathering { since } => self.now.duration_since(since),
+            OverallState::Over | OverallState::Pausing { .. } | OverallState::Waiting { .. } => {
+                Duration::ZERO
+            }
         };
         let pace = answered_in.clamp(PACE_MIN, PACE_MAX);
         self.up_to(pace * (1 << doublings.min(DOUBLINGS_MAX)))
@@ -329,7 +333,7 @@ impl AllOrNothing {
     }
 
     fn end(&mut self, last: NextStep) {
-        self.phase = Phase::Over;
+        self.phase = OverallState::Over;
         self.steps.push_back(last);
     }
 

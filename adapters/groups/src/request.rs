@@ -128,7 +128,7 @@ impl MultiRequest {
 
     async fn wait(self, patience: Option<Duration>) -> Result<MultiGuard, AcquireError> {
         self.check()?;
-        Acquisition::new(self.parts, patience)?.await
+        PendingParts::new(self.parts, patience)?.await
     }
 
     /// Checks that no key is there twice: it would lock itself out.
@@ -152,7 +152,7 @@ impl MultiRequest {
 }
 
 /// An acquisition that has not ended yet. Dropping it releases and cancels all parts.
-struct Acquisition {
+struct PendingParts {
     locks: AllOrNothing,
     parts: Vec<PendingPart>,
     /// The runtime of the first part, for the clock and the timers.
@@ -163,11 +163,11 @@ struct Acquisition {
 
 struct PendingPart {
     request: Request,
-    state: State,
+    state: PartState,
 }
 
-enum State {
-    Asked(Asking),
+enum PartState {
+    Asked(PartFuture),
     Granted(Guard),
     /// Neither requested nor held.
     Idle,
@@ -175,9 +175,9 @@ enum State {
     Refused(AcquireError),
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Guard, AcquireError>> + Send>>;
+type PartFuture = Pin<Box<dyn Future<Output = Result<Guard, AcquireError>> + Send>>;
 
-impl Acquisition {
+impl PendingParts {
     fn new(parts: Vec<Request>, patience: Option<Duration>) -> Result<Self, AcquireError> {
         let first = parts.first().ok_or(KeysError::None)?;
         let runtime = Arc::clone(first.client().runtime());
@@ -192,7 +192,7 @@ impl Acquisition {
         let seed = u64::from_ne_bytes(seed);
         let part = |request| PendingPart {
             request,
-            state: State::Idle,
+            state: PartState::Idle,
         };
         Ok(Self {
             locks: AllOrNothing::new(Instant::ORIGIN, parts.len(), wait, PATIENCE, seed),
@@ -213,27 +213,27 @@ impl Acquisition {
     fn update(&mut self, cx: &mut Context<'_>, now: Instant) {
         // Losses come first: otherwise the last grant would complete the lock although another part is lost.
         for (index, part) in self.parts.iter_mut().enumerate() {
-            if let State::Granted(guard) = &part.state
+            if let PartState::Granted(guard) = &part.state
                 && !guard.is_held()
             {
                 let keys = guard.keys().clone();
-                part.state = State::Refused(AcquireError::Expired { keys });
+                part.state = PartState::Refused(AcquireError::Expired { keys });
                 self.locks.handle_refused(now, index, Refused::Lost);
             }
         }
         for (index, part) in self.parts.iter_mut().enumerate() {
-            let State::Asked(asking) = &mut part.state else {
+            let PartState::Asked(asking) = &mut part.state else {
                 continue;
             };
             match asking.as_mut().poll(cx) {
                 Poll::Pending => {}
                 Poll::Ready(Ok(guard)) => {
-                    part.state = State::Granted(guard);
+                    part.state = PartState::Granted(guard);
                     self.locks.handle_granted(now, index);
                 }
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
-                    part.state = State::Refused(error);
+                    part.state = PartState::Refused(error);
                     self.locks.handle_refused(now, index, refused);
                 }
             }
@@ -250,15 +250,15 @@ impl Acquisition {
             NextStep::Acquired => {
                 let waited = self.waited();
                 let guards = self.parts.drain(..).filter_map(|part| match part.state {
-                    State::Granted(guard) => Some(guard),
-                    State::Asked(_) | State::Idle | State::Refused(_) => None,
+                    PartState::Granted(guard) => Some(guard),
+                    PartState::Asked(_) | PartState::Idle | PartState::Refused(_) => None,
                 });
                 Some(Ok(MultiGuard::new(guards.collect(), waited)))
             }
             NextStep::Ask { part, wait } => {
                 let part = self.parts.get_mut(part)?;
                 let request = part.request.clone();
-                part.state = State::Asked(match wait {
+                part.state = PartState::Asked(match wait {
                     Wait::Forever => Box::pin(request.acquire()),
                     Wait::Try => Box::pin(request.try_acquire()),
                     Wait::Until(deadline) => {
@@ -272,7 +272,7 @@ impl Acquisition {
                 Some(Err(self.parts.get_mut(part)?.failed(waited)))
             }
             NextStep::GiveBack { part } => {
-                self.parts.get_mut(part)?.state = State::Idle;
+                self.parts.get_mut(part)?.state = PartState::Idle;
                 None
             }
         }
@@ -282,19 +282,20 @@ impl Acquisition {
 impl PendingPart {
     /// The error of a failed acquisition, because of this part.
     fn failed(&mut self, waited: Duration) -> AcquireError {
-        match core::mem::replace(&mut self.state, State::Idle) {
-            State::Refused(mut error) => {
+        match core::mem::replace(&mut self.state, PartState::Idle) {
+            PartState::Refused(mut error) => {
                 if let Some(refusal) = error.refusal_mut() {
                     refusal.waited = waited;
                 }
                 error
             }
             // the part was released because the time was over
-            State::Asked(_) | State::Granted(_) | State::Idle => match self.request.refusal(waited)
-            {
-                Ok(refusal) => AcquireError::Deadline { refusal },
-                Err(error) => error.into(),
-            },
+            PartState::Asked(_) | PartState::Granted(_) | PartState::Idle => {
+                match self.request.refusal(waited) {
+                    Ok(refusal) => AcquireError::Deadline { refusal },
+                    Err(error) => error.into(),
+                }
+            }
         }
     }
 }
@@ -309,7 +310,7 @@ const fn refused(error: &AcquireError) -> Refused {
     }
 }
 
-impl Future for Acquisition {
+impl Future for PendingParts {
     type Output = Result<MultiGuard, AcquireError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

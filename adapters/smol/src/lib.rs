@@ -69,12 +69,12 @@ impl Runtime for SmolRuntime {
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Box::new(Socket(stream)))
+        Ok(Box::new(SmolStream(stream)))
     }
 
     #[cfg(unix)]
     async fn connect_unix(&self, path: &std::path::Path) -> io::Result<Box<dyn Stream>> {
-        Ok(Box::new(Socket(
+        Ok(Box::new(SmolStream(
             smol::net::unix::UnixStream::connect(path).await?,
         )))
     }
@@ -88,13 +88,13 @@ impl Runtime for SmolRuntime {
     }
 
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
-        Box::pin(Alarm(Sleep::at(at)))
+        Box::pin(SmolTimer(Sleep::at(at)))
     }
 }
 
-struct Alarm(Sleep);
+struct SmolTimer(Sleep);
 
-impl Future for Alarm {
+impl Future for SmolTimer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -102,15 +102,15 @@ impl Future for Alarm {
     }
 }
 
-impl Timer for Alarm {
+impl Timer for SmolTimer {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
         self.0.set_at(at);
     }
 }
 
-struct Socket<S>(S);
+struct SmolStream<S>(S);
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for Socket<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for SmolStream<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }

@@ -83,13 +83,13 @@ impl Runtime for TokioRuntime {
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Box::new(Socket(stream)))
+        Ok(Box::new(TokioStream(stream)))
     }
 
     #[cfg(unix)]
     async fn connect_unix(&self, path: &std::path::Path) -> io::Result<Box<dyn Stream>> {
         let stream = tokio::net::UnixStream::connect(path).await?;
-        Ok(Box::new(Socket(stream)))
+        Ok(Box::new(TokioStream(stream)))
     }
 
     fn spawn(&self, task: Task) {
@@ -100,7 +100,7 @@ impl Runtime for TokioRuntime {
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
         // a guard may create a timer on any thread
         let _context = self.handle.enter();
-        Box::pin(Alarm {
+        Box::pin(TokioTimer {
             sleep: Box::pin(sleep_until(at.into())),
             looking: None,
         })
@@ -118,12 +118,12 @@ impl Runtime for TokioRuntime {
 
 /// A timer. tokio's timers fire up to a millisecond late, so this one checks the time itself. If it is due, it lets the
 /// runtime poll its sockets once before it fires.
-struct Alarm {
+struct TokioTimer {
     sleep: Pin<Box<Sleep>>,
     looking: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl Future for Alarm {
+impl Future for TokioTimer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -138,16 +138,16 @@ impl Future for Alarm {
     }
 }
 
-impl Timer for Alarm {
+impl Timer for TokioTimer {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
         self.sleep.as_mut().reset(at.into());
         self.looking = None;
     }
 }
 
-struct Socket<S>(S);
+struct TokioStream<S>(S);
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for Socket<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buffer = ReadBuf::new(buffer);
         ready!(Pin::new(&mut self.0).poll_read(cx, &mut buffer))?;

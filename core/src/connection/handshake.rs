@@ -49,7 +49,7 @@ pub(crate) enum HandshakeStep {
 
 /// What to do after an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum HandshakeProgress {
     /// The server evicts keys by this policy.
     Evicts(Box<str>),
     Failed(ServerError),
@@ -126,7 +126,7 @@ impl Handshake {
         reply: Value<'_>,
         config: &NodeConfig,
         out: &mut BytesMut,
-    ) -> Progress {
+    ) -> HandshakeProgress {
         let step = self.steps.pop_front().unwrap_or(HandshakeStep::Optional);
         let info = text(reply);
         let error = if let Value::Error(line) | Value::BulkError(line) = reply {
@@ -136,11 +136,11 @@ impl Handshake {
         };
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
-            (_, Some(error)) if is_passing(&error) => return Progress::Failed(error),
+            (_, Some(error)) if is_passing(&error) => return HandshakeProgress::Failed(error),
             (HandshakeStep::Hello, None)
                 if field(reply, b"mode").map(text) == Some(b"sentinel") =>
             {
-                return Progress::Sentinel;
+                return HandshakeProgress::Sentinel;
             }
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
@@ -153,7 +153,7 @@ impl Handshake {
             (HandshakeStep::ClientId, None) => self.identity.client_id = integer(reply),
             (HandshakeStep::InfoMemory, None) if !config.accept_eviction => {
                 if let Some(policy) = eviction(info) {
-                    return Progress::Evicts(String::from_utf8_lossy(policy).into());
+                    return HandshakeProgress::Evicts(String::from_utf8_lossy(policy).into());
                 }
             }
             (HandshakeStep::InfoServer, None) => {
@@ -173,11 +173,11 @@ impl Handshake {
                 self.info.cannot_wait = Some(error);
             }
             (HandshakeStep::Auth | HandshakeStep::Hello | HandshakeStep::Select, Some(error)) => {
-                return Progress::Failed(error);
+                return HandshakeProgress::Failed(error);
             }
             // the server wants a login, but there are no credentials
             (_, Some(error)) if error.message().starts_with("NOAUTH") => {
-                return Progress::Failed(error);
+                return HandshakeProgress::Failed(error);
             }
             (HandshakeStep::InfoServer, Some(error)) => self.info.refusal = Some(error),
             (
@@ -194,9 +194,9 @@ impl Handshake {
             ) => {}
         }
         if !self.steps.is_empty() || (step != HandshakeStep::KillOld && self.kill_old(out)) {
-            Progress::Waiting
+            HandshakeProgress::Waiting
         } else {
-            Progress::Ready
+            HandshakeProgress::Ready
         }
     }
 

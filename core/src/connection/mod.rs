@@ -14,7 +14,7 @@ use core::fmt;
 use bytes::{Buf, BytesMut};
 use quorlock_resp::{DecodeError, Decoder, ErrorKind, Limits, Value};
 
-use handshake::{Handshake, Identity, Progress};
+use handshake::{Handshake, HandshakeProgress, Identity};
 use other_server::OtherServer;
 
 use crate::config::{Credentials, NodeConfig};
@@ -259,11 +259,11 @@ impl<T> Session<T> {
                 question: Question::Handshake,
             }));
             match progress {
-                Progress::Waiting => {}
-                Progress::Evicts(policy) => break Err(SessionError::Evicts(policy)),
-                Progress::Failed(error) => break Err(SessionError::Refused(error)),
-                Progress::Sentinel => break Err(OtherServer::Sentinel.into()),
-                Progress::Ready => {
+                HandshakeProgress::Waiting => {}
+                HandshakeProgress::Evicts(policy) => break Err(SessionError::Evicts(policy)),
+                HandshakeProgress::Failed(error) => break Err(SessionError::Refused(error)),
+                HandshakeProgress::Sentinel => break Err(OtherServer::Sentinel.into()),
+                HandshakeProgress::Ready => {
                     self.identity = handshake.identity;
                     self.info = core::mem::take(&mut handshake.info);
                     self.handshake = None;

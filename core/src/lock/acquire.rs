@@ -36,9 +36,9 @@ use super::context::{Context, Validity};
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::lease::Lease;
-use super::release::Release;
+use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote, quorum_free_at};
-use super::split_vote::{self, MAX_KEPT, Step};
+use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::event::{AcquireFailed, AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -202,7 +202,7 @@ impl Acquisition {
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.
-    pub(crate) fn take_over(&mut self, cx: &mut Context, release: Release) -> Next {
+    pub(crate) fn take_over(&mut self, cx: &mut Context, release: PendingRelease) -> Next {
         let ends = self.round_end(cx);
         self.begin_round(cx, ends, Contest::of(cx.now), Some(release))
     }
@@ -218,7 +218,7 @@ impl Acquisition {
         cx: &mut Context,
         ends: Instant,
         contest: Contest,
-        release: Option<Release>,
+        release: Option<PendingRelease>,
     ) -> Next {
         let release = release.map(|release| cx.add_release(release));
         let owner = cx.next_owner();
@@ -495,17 +495,17 @@ impl Acquisition {
         let may_keep =
             round.contest.kept < MAX_KEPT && self.places.is_none() && self.request.adopts.is_none();
         match split_vote::next_step(round, cx.nodes.late) {
-            Step::CountVotes => {}
-            Step::KeepVotes if may_keep => {
+            SplitStep::CountVotes => {}
+            SplitStep::KeepVotes if may_keep => {
                 round.keep_votes(cx.now, cx.config.timing.retry.first);
                 return Next::Stay;
             }
-            Step::KeepVotes | Step::Yield => {
+            SplitStep::KeepVotes | SplitStep::Yield => {
                 round.expire();
                 let round = *round;
                 return self.lose_round(cx, round);
             }
-            Step::Wait => {
+            SplitStep::Wait => {
                 round.wait_for_others(cx.now, cx.config.timing.retry.first);
                 return Next::Stay;
             }
@@ -686,11 +686,11 @@ impl Acquisition {
     }
 
     /// The release of what a round may have taken. `None` if no node can have its key.
-    fn release_of(&self, cx: &Context, round: &Round) -> Option<Release> {
+    fn release_of(&self, cx: &Context, round: &Round) -> Option<PendingRelease> {
         let asked = Some(round.may_hold()).filter(|nodes| !nodes.is_empty())?;
         let ends = (cx.keys_end(self.request.ttl), round.window());
         let keys = self.request.keys.clone();
-        let mut release = Release::new(keys, round.owner, asked, round.group.needed, ends);
+        let mut release = PendingRelease::new(keys, round.owner, asked, round.group.needed, ends);
         release.held = round.granted;
         release.queue = self.places.map(|it| FairQueue {
             waiter: None,
@@ -704,7 +704,7 @@ impl Acquisition {
     }
 
     /// The release of what the open round has taken or may still take.
-    pub(crate) fn cancel(&self, cx: &Context) -> Option<Release> {
+    pub(crate) fn cancel(&self, cx: &Context) -> Option<PendingRelease> {
         match &self.state {
             State::Acquiring(round) => self.release_of(cx, round),
             State::BackingOff(_) | State::Queued(_) => None,

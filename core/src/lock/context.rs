@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use super::release::Release;
+use super::release::PendingRelease;
 use super::renewals::Renewals;
 use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;
@@ -32,7 +32,7 @@ pub(crate) struct Context {
     pub(crate) nodes: Nodes,
     pub(crate) topology: Topology,
     pub(crate) random: Random,
-    pub(crate) releases: Slab<Release>,
+    pub(crate) releases: Slab<PendingRelease>,
     pub(crate) renewals: Renewals,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
@@ -137,14 +137,14 @@ impl Context {
 
 /// A release outlives its lock, so the context keeps it and lets it act.
 impl Context {
-    pub(crate) fn start_release(&mut self, release: Release) {
+    pub(crate) fn start_release(&mut self, release: PendingRelease) {
         let id = self.add_release(release);
         self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
     }
 
     /// Adds a release without sending it.
-    pub(crate) fn add_release(&mut self, release: Release) -> Id {
+    pub(crate) fn add_release(&mut self, release: PendingRelease) -> Id {
         let id = self.releases.insert(|_| release);
         if self.config.cluster.is_some() {
             self.retarget_release(id);

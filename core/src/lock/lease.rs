@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::context::{Context, Validity};
 use super::fairness::Places;
-use super::release::{Release, ReportTo};
+use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, Round, RoundAnswer};
 use crate::cluster::redirect::Redirects;
 use crate::event::{AcquireFailure, Event, ExtendFailed, Extended, LockId, Lost, LostCause};
@@ -273,9 +273,9 @@ impl Lease {
     }
 
     /// The release of the lock. `report_by` is the time until which the caller waits for the verdict, if it does.
-    pub(crate) fn release(&mut self, report_by: Option<Instant>) -> Release {
+    pub(crate) fn release(&mut self, report_by: Option<Instant>) -> PendingRelease {
         let ends = (self.keys_end, self.window);
-        let mut release = Release::new(
+        let mut release = PendingRelease::new(
             self.keys.clone(),
             self.owner,
             self.may_hold,

@@ -1,7 +1,7 @@
 //! One lock, in its three phases. Each phase is a type.
 //!
 //! ```text
-//! Acquisition ──> Lease ──> Release
+//! Acquisition ──> Lease ──> PendingRelease
 //!      └─── a lost round ──────┘
 //! ```
 //!

@@ -32,7 +32,7 @@ const AFTER_DEADLINE: Duration = Duration::from_millis(5);
 
 /// A release that is not complete yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Release {
+pub(crate) struct PendingRelease {
     pub(crate) keys: Keys,
     pub(crate) owner: Owner,
     /// The fair queue of the lock, and the waiter to take out of it.
@@ -88,7 +88,7 @@ pub(crate) struct ReportTo {
     pub(crate) report_by: Instant,
 }
 
-impl Release {
+impl PendingRelease {
     pub(crate) const fn new(
         keys: Keys,
         owner: Owner,
@@ -425,7 +425,7 @@ mod tests {
         Instant::since_origin(Duration::from_micros(1))
     }
 
-    fn release(nodes: usize, had_lost: bool) -> Release {
+    fn release(nodes: usize, had_lost: bool) -> PendingRelease {
         let asked = NodeSet::first(nodes);
         let owner = Owner::new(ClientId::from_random([1; 16]), 1);
         let keys = Keys::from(Bytes::from_static(b"key"));
@@ -435,7 +435,7 @@ mod tests {
             from: Instant::ORIGIN,
             until: end,
         };
-        let mut release = Release::new(keys, owner, asked, needed, (end, window));
+        let mut release = PendingRelease::new(keys, owner, asked, needed, (end, window));
         release.pending = asked;
         release.unsent = NodeSet::EMPTY;
         release.report_to = Some(ReportTo {
@@ -448,7 +448,7 @@ mod tests {
     }
 
     /// Feeds answers by letter: `r`eleased, `g`one, `f`oreign (held by another owner), `.` none.
-    fn answer(release: &mut Release, answers: &str) {
+    fn answer(release: &mut PendingRelease, answers: &str) {
         for (index, letter) in answers.chars().enumerate() {
             let node = NodeId::new(index).unwrap();
             match letter {

@@ -28,7 +28,7 @@ const SHORTEST: Duration = Duration::from_millis(1);
 
 /// What a client does next in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum SplitStep {
     /// Let the votes decide.
     CountVotes,
     /// Keep the votes, and ask the other nodes again.
@@ -101,9 +101,9 @@ impl Round {
 }
 
 /// What to do next in a round, without waiting for `late` nodes.
-pub(crate) fn next_step(round: &Round, late: NodeSet) -> Step {
+pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
     if round.refused.is_empty() {
-        return Step::CountVotes;
+        return SplitStep::CountVotes;
     }
     let group = round.group;
     let taken = round.refused.difference(round.token_too_low);
@@ -115,7 +115,7 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Step {
         Decision::Won => true,
     };
     if is_decided {
-        return Step::CountVotes;
+        return SplitStep::CountVotes;
     }
     let open = round.open();
     let (silent, expected) = (open.intersection(late), open.difference(late));
@@ -123,23 +123,23 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Step {
     if answered.len() < group.needed {
         // even if all nodes that have answered granted the lock, it would be too few
         return if expected.is_empty() {
-            Step::CountVotes
+            SplitStep::CountVotes
         } else {
-            Step::Wait
+            SplitStep::Wait
         };
     }
     let can_win = group.suffices_without(round.refused.union(round.failed).union(silent));
     if can_win {
-        return Step::Wait;
+        return SplitStep::Wait;
     }
     if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
-        return Step::Yield;
+        return SplitStep::Yield;
     }
     let contested = round.granted.union(rivals).union(expected);
     match contested.iter().next() {
-        Some(first) if round.granted.contains(first) => Step::KeepVotes,
-        Some(first) if expected.contains(first) => Step::Wait,
-        Some(_) | None => Step::Yield,
+        Some(first) if round.granted.contains(first) => SplitStep::KeepVotes,
+        Some(first) if expected.contains(first) => SplitStep::Wait,
+        Some(_) | None => SplitStep::Yield,
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
 
     /// The step for a round over letters: `g`ranted, a `r`ival has it, a `h`older has it, t`o`ken too low, `f`ailed, `l`ate,
     /// `.` no answer yet.
-    fn step(votes: &str) -> Step {
+    fn step(votes: &str) -> SplitStep {
         let count = votes.len();
         let all = NodeSet::first(count);
         let mut round = Round::new(
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn steps_from_a_table() {
-        use Step::{CountVotes, KeepVotes, Wait, Yield};
+        use SplitStep::{CountVotes, KeepVotes, Wait, Yield};
         let table = [
             // there is no other client
             ("...", CountVotes),
@@ -265,12 +265,12 @@ mod tests {
                 };
                 let steps = [0, 1, 2].map(|client| step(&view(client)));
                 let count = |wanted| steps.iter().filter(|step| **step == wanted).count();
-                let (won, keep) = (count(Step::CountVotes), count(Step::KeepVotes));
+                let (won, keep) = (count(SplitStep::CountVotes), count(SplitStep::KeepVotes));
                 assert!(
                     keep <= 1 && won + keep >= 1,
                     "{split} of {nodes}: {steps:?}"
                 );
-                assert_eq!(count(Step::Wait), 0);
+                assert_eq!(count(SplitStep::Wait), 0);
             }
         }
     }

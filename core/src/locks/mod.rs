@@ -31,7 +31,7 @@ use crate::keys::Keys;
 use crate::lock::acquire::{Acquisition, Next, State};
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
-use crate::lock::release::Release;
+use crate::lock::release::PendingRelease;
 use crate::lock::round::{AcquireWindow, RoundAnswer};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
@@ -271,7 +271,7 @@ impl Locks {
             until: now,
         };
         let ends = (now + longest, window);
-        let release = Release::new(keys, owner, group.voters, group.needed, ends);
+        let release = PendingRelease::new(keys, owner, group.voters, group.needed, ends);
         self.cx.start_release(release);
         Ok(())
     }
@@ -599,7 +599,7 @@ impl Locks {
         };
         if let Some(places) = places
             && let Some(release) =
-                Release::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
+                PendingRelease::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
         {
             self.cx.start_release(release);
         }
@@ -646,7 +646,7 @@ impl Locks {
             return;
         }
         self.closing = Closing::Done;
-        let unconfirmed = self.cx.releases.values().map(Release::unconfirmed);
+        let unconfirmed = self.cx.releases.values().map(PendingRelease::unconfirmed);
         let keeping = self.cx.nodes.keeping_keys(self.cx.now);
         let unconfirmed = unconfirmed.fold(keeping, NodeSet::union);
         self.cx.report_all_releases();

@@ -4,7 +4,7 @@ use super::Locks;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::lock::acquire::{Acquisition, Next, RetryPlan, State};
 use crate::lock::contention::MAX_RIVALS;
-use crate::lock::release::Release;
+use crate::lock::release::PendingRelease;
 use crate::request::Wait;
 use crate::time::Instant;
 use crate::util::slab::Id;
@@ -79,7 +79,7 @@ impl Locks {
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
     /// a single command, and wakes no other client in vain. After [`Config::max_handovers`](crate::Config) in a row, the lock is
     /// released for all clients, and the next lock here lets them go first.
-    pub(super) fn hand_over(&mut self, free: Id, release: Release) {
+    pub(super) fn hand_over(&mut self, free: Id, release: PendingRelease) {
         let limit = self.cx.config.max_handovers;
         let queue = self.queues.get_mut(free);
         let Some((queue, next)) = queue.and_then(|queue| queue.next().map(|next| (queue, next)))

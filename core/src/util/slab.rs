@@ -47,13 +47,13 @@ impl Id {
 /// A slab: inserts, finds and removes entries in O(1), and reuses their memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Slab<T> {
-    slots: Vec<Slot<T>>,
+    slots: Vec<SlabEntry<T>>,
     free: Vec<u32>,
     timers: Timers,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Slot<T> {
+struct SlabEntry<T> {
     generation: u32,
     value: Option<T>,
 }
@@ -90,7 +90,7 @@ impl<T> Slab<T> {
             // grows by less than `push` would, because entries are large
             self.slots.reserve_exact(4 + self.slots.len() / 4);
         }
-        self.slots.push(Slot {
+        self.slots.push(SlabEntry {
             generation: 0,
             value: Some(value(id)),
         });

@@ -12,13 +12,13 @@ const ABSENT: u32 = u32::MAX;
 /// A binary heap. It sets and clears deadlines in O(log n), and finds the first one in O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Timers {
-    heap: Vec<Entry>,
+    heap: Vec<HeapEntry>,
     /// The place of each index in `heap`, or `ABSENT`.
     places: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Entry {
+struct HeapEntry {
     at: Instant,
     slot: u32,
 }
@@ -38,7 +38,7 @@ impl Timers {
         let Ok(number) = u32::try_from(slot) else {
             return;
         };
-        let entry = Entry { at, slot: number };
+        let entry = HeapEntry { at, slot: number };
         match self.place(slot) {
             Some(place) if self.heap.get(place) == Some(&entry) => {}
             Some(place) => self.settle(place, entry),
@@ -84,7 +84,7 @@ impl Timers {
     }
 
     /// Puts an entry into the heap, at `place` or where it belongs above or below.
-    fn settle(&mut self, mut place: usize, entry: Entry) {
+    fn settle(&mut self, mut place: usize, entry: HeapEntry) {
         while let Some(parent) = place.checked_sub(1).map(|it| it / 2)
             && let Some(above) = self.heap.get(parent).filter(|above| entry < **above)
         {
@@ -103,7 +103,7 @@ impl Timers {
         self.put(place, entry);
     }
 
-    fn put(&mut self, place: usize, entry: Entry) {
+    fn put(&mut self, place: usize, entry: HeapEntry) {
         if let Some(there) = self.heap.get_mut(place)
             && let Some(number) = self.places.get_mut(entry.slot as usize)
         {

@@ -8,7 +8,7 @@ use super::{
     push, set, verbatim,
 };
 use crate::reply::Reply;
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
 /// Appends a reply with its attributes. In RESP3, decoding it gives an equal reply. In RESP2, the types that are missing
@@ -53,7 +53,7 @@ pub fn value(out: &mut BytesMut, value: Value<'_>, protocol: Protocol) {
 }
 
 /// On the tape, parents come before their children, as in the encoded form. So this needs no recursion.
-fn tape(out: &mut BytesMut, mut nodes: &[Node], frame: &[u8], protocol: Protocol) {
+fn tape(out: &mut BytesMut, mut nodes: &[TapeEntry], frame: &[u8], protocol: Protocol) {
     while let Some((node, rest)) = nodes.split_first() {
         let (children, behind) = rest.split_at(node.span().min(rest.len()));
         nodes = rest;

@@ -15,7 +15,7 @@ use self::nest::Nest;
 use self::short::ShortReader;
 use crate::error::{DecodeError, ErrorKind};
 use crate::limits::Limits;
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 
 pub(crate) use self::usual::Usual;
 
@@ -231,7 +231,7 @@ impl Scanner {
     }
 
     /// The nodes of the last frame.
-    pub(crate) fn tape(&self) -> &[Node] {
+    pub(crate) fn tape(&self) -> &[TapeEntry] {
         self.nest.room.get(..self.nest.len).unwrap_or_default()
     }
 

@@ -4,13 +4,13 @@ use alloc::vec::Vec;
 
 use crate::error::ErrorKind;
 use crate::limits::Limits;
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 
 /// A tape that may have incomplete arrays and maps.
 #[derive(Debug)]
 pub(super) struct Nest {
     /// The tape, and unused nodes after it. So a loop can keep the length in a register.
-    pub(super) room: Vec<Node>,
+    pub(super) room: Vec<TapeEntry>,
     /// The length of the tape.
     pub(super) len: usize,
     pub(super) level: Level,
@@ -56,13 +56,13 @@ impl Nest {
 
     /// Adds a value without children. Returns true if that completes the frame.
     #[inline]
-    pub(super) fn add(&mut self, node: Node) -> bool {
+    pub(super) fn add(&mut self, node: TapeEntry) -> bool {
         self.push(node);
         self.level.fill(&mut self.room, self.len)
     }
 
     /// Appends a node. [`clear`](Self::clear) has made room for the first one.
-    fn push(&mut self, node: Node) {
+    fn push(&mut self, node: TapeEntry) {
         if self.len == self.room.len() {
             self.make_room(self.len * 2);
         }
@@ -76,7 +76,7 @@ impl Nest {
     fn make_room(&mut self, nodes: usize) {
         self.room
             .reserve_exact(nodes.saturating_sub(self.room.len()));
-        self.room.resize(nodes, Node::NULL);
+        self.room.resize(nodes, TapeEntry::NULL);
         self.room.shrink_to(nodes);
     }
 
@@ -102,7 +102,7 @@ impl Nest {
             self.push(node);
             return Ok(false);
         }
-        let node = Node::scalar(tag, 0);
+        let node = TapeEntry::scalar(tag, 0);
         if tag == Tag::Attribute {
             self.push(node);
             return Ok(false);
@@ -121,8 +121,8 @@ impl Level {
 
     /// Starts an array or map with at least one child. The caller stores the node at the index `at`.
     #[inline]
-    pub(super) fn open(&mut self, at: usize, tag: Tag, children: u32) -> Node {
-        let node = Node::opened(tag, children, self.open, self.left);
+    pub(super) fn open(&mut self, at: usize, tag: Tag, children: u32) -> TapeEntry {
+        let node = TapeEntry::opened(tag, children, self.open, self.left);
         *self = Self {
             open: at,
             left: children,
@@ -134,7 +134,7 @@ impl Level {
     /// Counts a value that is now complete; the tape has `len` nodes. This may complete the array or map around it, and
     /// those around that. Returns true if the frame is complete.
     #[inline]
-    pub(super) fn fill(&mut self, tape: &mut [Node], len: usize) -> bool {
+    pub(super) fn fill(&mut self, tape: &mut [TapeEntry], len: usize) -> bool {
         loop {
             if self.left > 1 {
                 self.left -= 1;

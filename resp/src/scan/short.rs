@@ -19,7 +19,7 @@ pub(super) enum Kind {
 
 /// The value of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(super) enum LineValue {
     Boolean(bool),
     /// A length or a number of children.
     Count(Tag, u64),
@@ -33,7 +33,7 @@ pub(super) struct ShortReader {
     kind: Kind,
     /// The position of the next byte.
     pub(super) next: usize,
-    place: Place,
+    place: NextByte,
     negative: bool,
     /// The digits so far. For a boolean, 1 if it is true.
     value: u64,
@@ -41,7 +41,7 @@ pub(super) struct ShortReader {
 
 /// Which byte may come next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum NextByte {
     /// The first byte after the type byte.
     First,
     /// A digit, after a sign.
@@ -60,8 +60,8 @@ impl ShortReader {
     /// A line whose type byte is just before `next`.
     pub(super) fn new(kind: Kind, next: usize) -> Self {
         let place = match kind {
-            Kind::Null => Place::Cr,
-            Kind::Boolean | Kind::Header(_) | Kind::Integer => Place::First,
+            Kind::Null => NextByte::Cr,
+            Kind::Boolean | Kind::Header(_) | Kind::Integer => NextByte::First,
         };
         Self {
             kind,
@@ -73,7 +73,7 @@ impl ShortReader {
     }
 
     /// Goes on reading. Returns the value if the line is complete; then `next` is the position after it.
-    pub(super) fn advance(&mut self, input: &[u8]) -> Step<Content> {
+    pub(super) fn advance(&mut self, input: &[u8]) -> Step<LineValue> {
         for &byte in input.get(self.next..).unwrap_or_default() {
             match self.take(byte) {
                 Ok(None) => self.next += 1,
@@ -88,43 +88,43 @@ impl ShortReader {
     }
 
     /// Reads one byte. Returns the value if it was the last one.
-    fn take(&mut self, byte: u8) -> Result<Option<Content>, ErrorKind> {
+    fn take(&mut self, byte: u8) -> Result<Option<LineValue>, ErrorKind> {
         self.place = match (self.place, byte) {
-            (Place::Signed, b'0') if self.negative => return Err(self.malformed()),
-            (Place::Digits | Place::Signed, b'0'..=b'9') => self.digit(byte)?,
-            (Place::Cr | Place::Digits | Place::Zero, b'\r') => Place::Lf,
-            (Place::Lf, b'\n') => return Ok(Some(self.content())),
-            (Place::First, _) => self.first(byte)?,
-            (Place::One, b'1') => {
+            (NextByte::Signed, b'0') if self.negative => return Err(self.malformed()),
+            (NextByte::Digits | NextByte::Signed, b'0'..=b'9') => self.digit(byte)?,
+            (NextByte::Cr | NextByte::Digits | NextByte::Zero, b'\r') => NextByte::Lf,
+            (NextByte::Lf, b'\n') => return Ok(Some(self.content())),
+            (NextByte::First, _) => self.first(byte)?,
+            (NextByte::One, b'1') => {
                 self.kind = Kind::Null;
-                Place::Cr
+                NextByte::Cr
             }
-            (Place::Cr | Place::Lf, _) => return Err(ErrorKind::Terminator),
-            (Place::Digits | Place::Zero | Place::Signed | Place::One, _) => {
+            (NextByte::Cr | NextByte::Lf, _) => return Err(ErrorKind::Terminator),
+            (NextByte::Digits | NextByte::Zero | NextByte::Signed | NextByte::One, _) => {
                 return Err(self.malformed());
             }
         };
         Ok(None)
     }
 
-    fn first(&mut self, byte: u8) -> Result<Place, ErrorKind> {
+    fn first(&mut self, byte: u8) -> Result<NextByte, ErrorKind> {
         match (self.kind, byte) {
             (Kind::Boolean, b't' | b'f') => {
                 self.value = u64::from(byte == b't');
-                Ok(Place::Cr)
+                Ok(NextByte::Cr)
             }
             (Kind::Integer, b'+' | b'-') => {
                 self.negative = byte == b'-';
-                Ok(Place::Signed)
+                Ok(NextByte::Signed)
             }
-            (Kind::Header(Tag::Bulk | Tag::Array), b'-') => Ok(Place::One),
+            (Kind::Header(Tag::Bulk | Tag::Array), b'-') => Ok(NextByte::One),
             (Kind::Integer | Kind::Header(_), b'0'..=b'9') => self.digit(byte),
             _ => Err(self.malformed()),
         }
     }
 
     /// Adds a digit. Fails if the number no longer fits an `i64`.
-    fn digit(&mut self, byte: u8) -> Result<Place, ErrorKind> {
+    fn digit(&mut self, byte: u8) -> Result<NextByte, ErrorKind> {
         let largest = i64::MAX.cast_unsigned() + u64::from(self.negative);
         self.value = self
             .value
@@ -133,9 +133,9 @@ impl ShortReader {
             .filter(|value| *value <= largest)
             .ok_or(self.malformed())?;
         Ok(if self.value == 0 {
-            Place::Zero
+            NextByte::Zero
         } else {
-            Place::Digits
+            NextByte::Digits
         })
     }
 
@@ -148,15 +148,15 @@ impl ShortReader {
         }
     }
 
-    fn content(&self) -> Content {
+    fn content(&self) -> LineValue {
         match self.kind {
-            Kind::Boolean => Content::Boolean(self.value != 0),
-            Kind::Header(tag) => Content::Count(tag, self.value),
+            Kind::Boolean => LineValue::Boolean(self.value != 0),
+            Kind::Header(tag) => LineValue::Count(tag, self.value),
             Kind::Integer if self.negative => {
-                Content::Integer(self.value.wrapping_neg().cast_signed())
+                LineValue::Integer(self.value.wrapping_neg().cast_signed())
             }
-            Kind::Integer => Content::Integer(self.value.cast_signed()),
-            Kind::Null => Content::Null,
+            Kind::Integer => LineValue::Integer(self.value.cast_signed()),
+            Kind::Null => LineValue::Null,
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Reads one value or header, depending on its type byte.
 
-use super::short::{Content, Kind, ShortReader};
+use super::short::{Kind, LineValue, ShortReader};
 use super::{Body, Pending, Scanner, Step, line, usual, word};
 use crate::error::ErrorKind;
-use crate::tape::{Node, Tag};
+use crate::tape::{Tag, TapeEntry};
 
 impl Scanner {
     /// Reads the value or header at the current position. Returns true if it completes the frame.
@@ -69,14 +69,15 @@ impl Scanner {
         };
         let behind = short.next;
         match content {
-            Content::Boolean(truth) => {
-                self.add(Node::scalar(Tag::Boolean, u64::from(truth)), behind)
+            LineValue::Boolean(truth) => {
+                self.add(TapeEntry::scalar(Tag::Boolean, u64::from(truth)), behind)
             }
-            Content::Count(tag, count) => self.counted(input, tag, count, behind),
-            Content::Integer(value) => {
-                self.add(Node::scalar(Tag::Integer, value.cast_unsigned()), behind)
-            }
-            Content::Null => self.add(Node::NULL, behind),
+            LineValue::Count(tag, count) => self.counted(input, tag, count, behind),
+            LineValue::Integer(value) => self.add(
+                TapeEntry::scalar(Tag::Integer, value.cast_unsigned()),
+                behind,
+            ),
+            LineValue::Null => self.add(TapeEntry::NULL, behind),
         }
     }
 
@@ -121,7 +122,7 @@ impl Scanner {
                     return Step::Fail(ErrorKind::Verbatim, separator);
                 }
                 self.examine(2);
-                self.add(Node::text(body.tag, body.start, body.len), behind)
+                self.add(TapeEntry::text(body.tag, body.start, body.len), behind)
             }
             Step::More => {
                 self.missing = body.missing_in(input);
@@ -155,19 +156,19 @@ impl Scanner {
         let node = if tag == Tag::Double {
             self.examine(content.len());
             match line::double(content) {
-                Some(value) => Node::scalar(tag, value.to_bits()),
+                Some(value) => TapeEntry::scalar(tag, value.to_bits()),
                 None => return Step::Fail(ErrorKind::Double, self.at),
             }
         } else if tag == Tag::BigNumber && !line::is_big_number(content) {
             return Step::Fail(ErrorKind::BigNumber, self.at);
         } else {
-            Node::text(tag, start, len)
+            TapeEntry::text(tag, start, len)
         };
         self.add(node, cr + 2)
     }
 
     /// Adds a complete value. `behind` is the position after it.
-    fn add(&mut self, node: Node, behind: usize) -> Step<bool> {
+    fn add(&mut self, node: TapeEntry, behind: usize) -> Step<bool> {
         let whole = self.nest.add(node);
         self.step_over(Ok(whole), behind)
     }

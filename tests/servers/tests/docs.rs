@@ -7,7 +7,7 @@
 )]
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -379,6 +379,88 @@ fn product_packages_forbid_unsafe_code() {
             package.display()
         );
     }
+}
+
+/// The modules of a package by their paths, such as `crate::lock::round`, and their code without tests.
+fn modules(package: &Path) -> BTreeMap<String, String> {
+    let sources = package.join("src");
+    let module = |file: PathBuf| {
+        let path = file.strip_prefix(&sources).unwrap().with_extension("");
+        let parts = path.iter().map(|part| part.to_str().unwrap());
+        let parts = parts.filter(|part| !["mod", "lib", "main"].contains(part));
+        let name = parts.fold("crate".to_owned(), |name, part| name + "::" + part);
+        let code = read(&file).split("#[cfg(test)]").next()?.to_owned();
+        (!name.ends_with("_tests")).then_some((name, code))
+    };
+    rust_files(&sources)
+        .into_iter()
+        .filter_map(module)
+        .collect()
+}
+
+/// The other modules of its package from which a module imports.
+fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<&'a String> {
+    let parent = module.rsplit_once("::").map_or("", |(parent, _)| parent);
+    let source = |line: &str| {
+        let path = line.strip_prefix("use ")?.replace(';', "::");
+        let path = match path.split_once("::")? {
+            ("crate", _) => path,
+            ("super", rest) => format!("{parent}::{rest}"),
+            _ => format!("{module}::{path}"),
+        };
+        modules
+            .keys()
+            .rfind(|name| path.starts_with(&format!("{name}::")))
+    };
+    let sources = modules.get(module).unwrap().lines().filter_map(source);
+    sources.filter(|source| *source != module).collect()
+}
+
+#[test]
+fn files_do_not_import_each_other() {
+    for package in ["core", "adapters/driver", "adapters/cli"] {
+        let modules = modules(&root().join(package));
+        let mut left: BTreeMap<_, _> = modules
+            .keys()
+            .map(|it| (it, imports(it, &modules)))
+            .collect();
+        // a module can only be on a circle if it imports another one and is imported by one
+        for _ in &modules {
+            let before = left.clone();
+            left.retain(|module, sources| {
+                sources.iter().any(|it| before.contains_key(it))
+                    && before.values().any(|it| it.contains(module))
+            });
+        }
+        assert!(left.is_empty(), "a circle in {package}: {:?}", left.keys());
+    }
+}
+
+/// Only public types may share a name, as the `Client` of the core and that of the driver do: users name their packages.
+#[test]
+fn each_private_type_has_a_name_of_its_own() {
+    let mut types: BTreeMap<String, Vec<bool>> = BTreeMap::new();
+    let mut packages = product_packages();
+    packages.retain(|package| !package.starts_with(root().join("tests")));
+    for (_, code) in packages.iter().flat_map(|package| modules(package)) {
+        for line in code.lines() {
+            let words = line.split(|it: char| !it.is_alphanumeric() && it != ')');
+            let mut words = words.skip_while(|word| ["pub", "crate)", "super)"].contains(word));
+            if let (Some("enum" | "struct" | "trait" | "type"), Some(name)) =
+                (words.next(), words.next())
+            {
+                let is_private = !line.starts_with("pub ");
+                types.entry(name.to_owned()).or_default().push(is_private);
+            }
+        }
+    }
+    assert!(types.len() > 300, "only {} types were found", types.len());
+    types.retain(|_, are_private| are_private.len() > 1 && are_private.contains(&true));
+    assert!(
+        types.is_empty(),
+        "several types are called {:?}",
+        types.keys()
+    );
 }
 
 #[test]

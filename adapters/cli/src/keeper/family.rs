@@ -17,7 +17,7 @@ use rustix::process::{
     Pid, RawPid, Signal, getpgid, getpgrp, getpid, getsid, kill_process, kill_process_group,
 };
 
-use super::link::Job;
+use super::link::Assignment;
 
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
 const ADOPTS: bool = cfg!(target_os = "linux");
@@ -40,7 +40,11 @@ impl Family {
     ///
     /// # Errors
     /// The program does not exist, or can't run.
-    pub(super) fn start(job: &Job, stdin: &OwnedFd, terminal_job: Option<Pid>) -> io::Result<Self> {
+    pub(super) fn start(
+        job: &Assignment,
+        stdin: &OwnedFd,
+        terminal_job: Option<Pid>,
+    ) -> io::Result<Self> {
         let start = |words: &[&OsStr]| {
             let (program, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
             let mut command = Command::new(program);

@@ -22,17 +22,17 @@ use crate::report::{LeftRunning, Unkillable};
 
 /// A message from `quorlock` to the keeper.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) enum Order {
+pub(crate) enum ToKeeper {
     /// The new deadline, after the lease was renewed or lost.
     Deadline(Deadline),
     /// `quorlock` has received this signal.
     Signal(i32),
     /// Start the command, because the lock is held. This is always the first order.
-    Start(Job),
+    Start(Assignment),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct Job {
+pub(crate) struct Assignment {
     /// The program and its arguments.
     pub(crate) command: Vec<OsString>,
     /// The changes to its environment. A variable without a value is removed.
@@ -46,7 +46,7 @@ pub(crate) struct Job {
 
 /// A message from the keeper to `quorlock`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) enum News {
+pub(crate) enum FromKeeper {
     /// All processes of the command have ended. Always the last message.
     Ended(JobEnded),
     /// The command has ended, but some of its processes are still running.

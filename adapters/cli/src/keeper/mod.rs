@@ -37,7 +37,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use crate::exit::Exit;
 use crate::report;
 
-pub(crate) use link::{Job, JobEnded, News, Order};
+pub(crate) use link::{Assignment, FromKeeper, JobEnded, ToKeeper};
 
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";
@@ -107,14 +107,14 @@ impl Keeper {
     }
 
     /// Sends an order. If the keeper has died, [`news`](Self::news) returns `None`.
-    pub(crate) async fn tell(&mut self, order: &Order) {
+    pub(crate) async fn tell(&mut self, order: &ToKeeper) {
         if let Ok(line) = line(order) {
             let _ = self.orders.write_all(&line).await;
         }
     }
 
     /// Returns the next message; `None` if the keeper has died. This future may be dropped and called again.
-    pub(crate) async fn news(&mut self) -> Option<News> {
+    pub(crate) async fn news(&mut self) -> Option<FromKeeper> {
         let line = self.news.next_line().await.ok()??;
         serde_json::from_str(&line).ok()
     }

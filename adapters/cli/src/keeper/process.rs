@@ -13,10 +13,10 @@ use rustix::process::{
 };
 
 use super::family::{Family, descendants};
-use super::link::{Job, JobEnded, News, Order, line, receive_stdin};
+use super::link::{Assignment, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::witness::Witness;
 use crate::args::Background;
-use crate::deadline::{Alarm, Deadline, Moment};
+use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::{LeftRunning, Unkillable};
 use crate::signals::Signals;
 
@@ -47,12 +47,12 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         rustix::thread::set_name(c"lock-keeper")?;
     }
-    let alarm = Alarm::new()?;
+    let alarm = DeadlinePoll::new()?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let stdin = receive_stdin(&socket)?;
     let mut witness = terminal_job.map(Witness::start).transpose()?;
     let mut orders = BufReader::new(socket);
-    let Some(Order::Start(job)) = first_order(&mut orders) else {
+    let Some(ToKeeper::Start(job)) = first_order(&mut orders) else {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
@@ -68,7 +68,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
             let number = error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error());
             return orders
                 .get_mut()
-                .write_all(&line(&News::NotStarted(number))?);
+                .write_all(&line(&FromKeeper::NotStarted(number))?);
         }
     };
     // A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
@@ -80,7 +80,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         rustix::stdio::dup2_stdout(&nothing)?;
         rustix::stdio::dup2_stderr(&nothing)?;
     }
-    let mut keeper = Watch {
+    let mut keeper = Supervision {
         deadline: job.deadline,
         job,
         family,
@@ -101,7 +101,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
 }
 
 /// Waits for the first order; `None` if `quorlock` has ended.
-fn first_order(orders: &mut BufReader<UnixStream>) -> Option<Order> {
+fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
     let mut line = String::new();
     orders.read_line(&mut line).ok()?;
     serde_json::from_str(&line).ok()
@@ -126,8 +126,8 @@ enum Reason {
 }
 
 #[derive(Debug)]
-struct Watch {
-    job: Job,
+struct Supervision {
+    job: Assignment,
     family: Family,
     command: CommandState,
     /// When to report that the command has left processes running.
@@ -154,9 +154,9 @@ struct Watch {
     pause: Duration,
 }
 
-impl Watch {
+impl Supervision {
     /// Watches until all processes have ended, or may go on without the lock.
-    fn watch(&mut self, alarm: &Alarm) -> io::Result<()> {
+    fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
         while self.look_at_children() {
             let next = self.keep_deadline(Moment::now());
             let witness = self.witness.as_ref().map(|witness| witness.inbox().as_fd());
@@ -186,7 +186,7 @@ impl Watch {
             Some(Reason::Deadline { while_suspended }) => (true, while_suspended),
             Some(Reason::Killed) | None => (false, false),
         };
-        self.tell(&News::Ended(JobEnded {
+        self.tell(&FromKeeper::Ended(JobEnded {
             status,
             by_deadline,
             while_suspended,
@@ -315,7 +315,7 @@ impl Watch {
                     && !self.told_unkillable
                 {
                     self.told_unkillable = true;
-                    self.tell(&News::Unkillable(Unkillable {
+                    self.tell(&FromKeeper::Unkillable(Unkillable {
                         pid: pid.as_raw_pid(),
                     }));
                 }
@@ -347,19 +347,19 @@ impl Watch {
                 }
             }
             match serde_json::from_slice(&self.order) {
-                Ok(Order::Deadline(Deadline { kill, .. })) if self.ending.is_some() => {
+                Ok(ToKeeper::Deadline(Deadline { kill, .. })) if self.ending.is_some() => {
                     self.deadline.kill = self.deadline.kill.min(kill);
                 }
-                Ok(Order::Deadline(deadline)) => {
+                Ok(ToKeeper::Deadline(deadline)) => {
                     self.deadline = deadline;
                     self.counted = false;
                 }
-                Ok(Order::Signal(signal)) => {
+                Ok(ToKeeper::Signal(signal)) => {
                     if let Some(signal) = Signal::from_named_raw(signal) {
                         self.on_signal(signal);
                     }
                 }
-                Ok(Order::Start(_)) | Err(_) => {}
+                Ok(ToKeeper::Start(_)) | Err(_) => {}
             }
             self.order.clear();
         }
@@ -404,7 +404,7 @@ impl Watch {
 
     fn tell_left_running(&mut self, left: &[Pid]) {
         if let Some(first) = left.first() {
-            self.tell(&News::LeftRunning(LeftRunning {
+            self.tell(&FromKeeper::LeftRunning(LeftRunning {
                 processes: left.len(),
                 first_pid: first.as_raw_pid(),
                 lock_is_kept: self.job.background != Background::Leave,
@@ -412,7 +412,7 @@ impl Watch {
         }
     }
 
-    fn tell(&mut self, news: &News) {
+    fn tell(&mut self, news: &FromKeeper) {
         if let Ok(line) = line(news) {
             // if `quorlock` has died, reading the next order shows that
             let _ = self.orders.get_mut().write_all(&line);

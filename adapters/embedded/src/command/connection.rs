@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorlock_resp::Protocol;
 
 use super::Call;
-use crate::reply::{Answer, Failure, Outcome, quote};
+use crate::reply::{CommandResult, Failure, Response, quote};
 use crate::request::integer;
 use crate::session::ConnectionId;
 
@@ -16,7 +16,7 @@ const DATABASES: u8 = 16;
 const USER: &[u8] = b"default";
 
 /// `AUTH [user] password`.
-pub(super) fn auth(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn auth(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     match rest {
         [] if call.world.config.password.is_none() => Err(Failure::fixed(
             "ERR AUTH <password> called without any password configured for the default user. \
@@ -26,7 +26,7 @@ pub(super) fn auth(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcom
         [password] => authenticate(call, first, password),
         _ => Err(Failure::SYNTAX),
     }?;
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
 /// If the node has no password, it accepts any. A failed attempt changes nothing.
@@ -53,7 +53,7 @@ fn constant_time_eq(expected: &[u8], found: &[u8]) -> bool {
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`. An option takes effect even if a later one is wrong. The protocol
 /// changes last.
-pub(super) fn hello(call: &mut Call<'_>, arguments: &[Bytes]) -> Outcome {
+pub(super) fn hello(call: &mut Call<'_>, arguments: &[Bytes]) -> CommandResult {
     let (protocol, mut options) = match arguments {
         [] => (call.session.protocol, arguments),
         [version, options @ ..] => (protocol(version)?, options),
@@ -100,36 +100,36 @@ fn protocol(version: &[u8]) -> Result<Protocol, Failure> {
     }
 }
 
-fn greeting(call: &Call<'_>) -> Answer {
+fn greeting(call: &Call<'_>) -> Response {
     let version = match call.session.protocol {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
-    Answer::Map(vec![
+    Response::Map(vec![
         ("server".into(), "redis".into()),
         ("version".into(), REDIS_VERSION.into()),
-        ("proto".into(), Answer::Integer(version)),
-        ("id".into(), Answer::Integer(call.session.id.as_i64())),
+        ("proto".into(), Response::Integer(version)),
+        ("id".into(), Response::Integer(call.session.id.as_i64())),
         ("mode".into(), call.world.mode().into()),
         ("role".into(), "master".into()),
-        ("modules".into(), Answer::Array(Vec::new())),
+        ("modules".into(), Response::Array(Vec::new())),
     ])
 }
 
 /// `PING [message]`.
-pub(super) fn ping(_: &mut Call<'_>, arguments: &[Bytes]) -> Outcome {
+pub(super) fn ping(_: &mut Call<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
-        [] => Ok(Answer::Simple("PONG")),
-        [message] => Ok(Answer::Bulk(message.clone())),
+        [] => Ok(Response::Simple("PONG")),
+        [message] => Ok(Response::Bulk(message.clone())),
         _ => Err(Failure::arity("ping")),
     }
 }
 
-pub(super) fn echo(_: &mut Call<'_>, message: &Bytes) -> Outcome {
-    Ok(Answer::Bulk(message.clone()))
+pub(super) fn echo(_: &mut Call<'_>, message: &Bytes) -> CommandResult {
+    Ok(Response::Bulk(message.clone()))
 }
 
-pub(super) fn select(call: &mut Call<'_>, index: &Bytes) -> Outcome {
+pub(super) fn select(call: &mut Call<'_>, index: &Bytes) -> CommandResult {
     let index = integer(index).ok_or(Failure::NOT_AN_INTEGER)?;
     // Redis also reads a C int before it checks its own range.
     let index = i32::try_from(index).map_err(|_| {
@@ -140,31 +140,31 @@ pub(super) fn select(call: &mut Call<'_>, index: &Bytes) -> Outcome {
     }
     let database = u8::try_from(index).ok().filter(|&index| index < DATABASES);
     call.session.database = database.ok_or(Failure::DATABASE_RANGE)?;
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
 /// `QUIT`: closes the connection after the reply.
-pub(super) fn quit(call: &mut Call<'_>, _: &[Bytes]) -> Outcome {
+pub(super) fn quit(call: &mut Call<'_>, _: &[Bytes]) -> CommandResult {
     call.session.closing = true;
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
-pub(super) fn getname(call: &mut Call<'_>) -> Outcome {
+pub(super) fn getname(call: &mut Call<'_>) -> CommandResult {
     let name = call.session.name();
     Ok(if name.is_empty() {
-        Answer::Null
+        Response::Null
     } else {
-        Answer::Bulk(name.clone())
+        Response::Bulk(name.clone())
     })
 }
 
-pub(super) fn id(call: &mut Call<'_>) -> Outcome {
-    Ok(Answer::Integer(call.session.id.as_i64()))
+pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
+    Ok(Response::Integer(call.session.id.as_i64()))
 }
 
-pub(super) fn setname(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn setname(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     call.session.set_name(name)?;
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
 /// `CLIENT KILL ID id [SKIPME yes|no]`: closes that connection, and none of its later requests are executed. Without `SKIPME
@@ -172,7 +172,7 @@ pub(super) fn setname(call: &mut Call<'_>, name: &Bytes) -> Outcome {
 ///
 /// Connections of this node have no addresses. So the filters by address, type and user are syntax errors, and the old form
 /// `CLIENT KILL address` finds no connection.
-pub(super) fn kill(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn kill(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     if rest.is_empty() {
         return Err(Failure::fixed("ERR No such client"));
     }

@@ -5,13 +5,13 @@ use bytes::Bytes;
 
 use super::{Call, is_flush_mode};
 use crate::glob;
-use crate::reply::{Answer, Failure, Outcome};
+use crate::reply::{CommandResult, Failure, Response};
 use crate::request::integer;
-use crate::store::{End, Expiry, Value};
+use crate::store::{Data, Expiry, ListEnd};
 use crate::time::ServerTime;
 
 /// `DEL key [key ..]`.
-pub(super) fn del(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn del(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     Ok(count(call, first, rest, |call, name| {
         let key = call.key(name);
         call.world.store.remove(&key, call.now)
@@ -19,7 +19,7 @@ pub(super) fn del(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome
 }
 
 /// `EXISTS key [key ..]`: counts a key twice if it is named twice.
-pub(super) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     Ok(count(call, first, rest, |call, name| {
         let key = call.key(name);
         call.world.store.value(&key, call.now).is_some()
@@ -31,7 +31,7 @@ fn count(
     first: &Bytes,
     rest: &[Bytes],
     each: impl Fn(&mut Call<'_>, &Bytes) -> bool,
-) -> Answer {
+) -> Response {
     let mut count = 0_usize;
     for name in core::iter::once(first).chain(rest) {
         count += usize::from(each(call, name));
@@ -39,22 +39,24 @@ fn count(
     count.into()
 }
 
-pub(super) fn type_of(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
     let value = call.world.store.value(&key, call.now);
-    Ok(Answer::Simple(value.map_or("none", Value::type_name)))
+    Ok(Response::Simple(value.map_or("none", Data::type_name)))
 }
 
 /// `KEYS pattern`, in alphabetical order.
-pub(super) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> Outcome {
+pub(super) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
     let all = pattern.as_ref() == b"*";
     let names = call.world.store.names(call.session.database, call.now);
     let names = names.filter(|name| all || glob::fits(pattern, name));
-    Ok(Answer::Array(names.cloned().map(Answer::Bulk).collect()))
+    Ok(Response::Array(
+        names.cloned().map(Response::Bulk).collect(),
+    ))
 }
 
 /// `DBSIZE`, without expired keys. A real server counts them until it removes them.
-pub(super) fn dbsize(call: &mut Call<'_>) -> Outcome {
+pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
     Ok(call
         .world
         .store
@@ -64,29 +66,29 @@ pub(super) fn dbsize(call: &mut Call<'_>) -> Outcome {
 }
 
 /// `FLUSHDB [SYNC|ASYNC]`.
-pub(super) fn flushdb(call: &mut Call<'_>, mode: &[Bytes]) -> Outcome {
+pub(super) fn flushdb(call: &mut Call<'_>, mode: &[Bytes]) -> CommandResult {
     flush(call, mode, Some(call.session.database))
 }
 
 /// `FLUSHALL [SYNC|ASYNC]`.
-pub(super) fn flushall(call: &mut Call<'_>, mode: &[Bytes]) -> Outcome {
+pub(super) fn flushall(call: &mut Call<'_>, mode: &[Bytes]) -> CommandResult {
     flush(call, mode, None)
 }
 
-fn flush(call: &mut Call<'_>, mode: &[Bytes], database: Option<u8>) -> Outcome {
+fn flush(call: &mut Call<'_>, mode: &[Bytes], database: Option<u8>) -> CommandResult {
     if !is_flush_mode(mode) {
         return Err(Failure::SYNTAX);
     }
     call.world.store.clear(database);
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
-pub(super) fn get(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn get(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
     match call.world.store.value(&key, call.now) {
-        None => Ok(Answer::Null),
-        Some(Value::List(_) | Value::Scores(_)) => Err(Failure::WRONG_TYPE),
-        Some(Value::String(value)) => Ok(Answer::Bulk(value.clone())),
+        None => Ok(Response::Null),
+        Some(Data::List(_) | Data::Scores(_)) => Err(Failure::WRONG_TYPE),
+        Some(Data::String(value)) => Ok(Response::Bulk(value.clone())),
     }
 }
 
@@ -94,7 +96,12 @@ pub(super) fn get(call: &mut Call<'_>, name: &Bytes) -> Outcome {
 ///
 /// If the expiry is in the past, this still answers `OK`, and the next command removes the key. That is why a lock must not
 /// use `PXAT`.
-pub(super) fn set(call: &mut Call<'_>, name: &Bytes, value: &Bytes, options: &[Bytes]) -> Outcome {
+pub(super) fn set(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    value: &Bytes,
+    options: &[Bytes],
+) -> CommandResult {
     let options = Options::parse(options)?;
     let expiry = options
         .lease
@@ -112,10 +119,10 @@ pub(super) fn set(call: &mut Call<'_>, name: &Bytes, value: &Bytes, options: &[B
     if wanted {
         let kept = current.filter(|_| options.keep);
         let expiry = expiry.or(kept).unwrap_or(Expiry::Never);
-        let value = Value::String(value.clone());
+        let value = Data::String(value.clone());
         call.world.store.insert(&key, value, expiry, call.now)?;
     }
-    Ok(previous.unwrap_or(if wanted { Answer::OK } else { Answer::Null }))
+    Ok(previous.unwrap_or(if wanted { Response::OK } else { Response::Null }))
 }
 
 #[derive(Default)]
@@ -123,7 +130,7 @@ struct Options<'a> {
     condition: Option<Existence>,
     get: bool,
     keep: bool,
-    lease: Option<Lease<'a>>,
+    lease: Option<ExpiryOption<'a>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -134,7 +141,7 @@ enum Existence {
 
 /// The expiry, as the client has written it.
 #[derive(Clone, Copy)]
-struct Lease<'a> {
+struct ExpiryOption<'a> {
     text: &'a [u8],
     unit: Unit,
 }
@@ -185,12 +192,12 @@ impl<'a> Options<'a> {
     fn expire(&mut self, unit: Unit, later: &'a [Bytes]) -> Option<&'a [Bytes]> {
         let (text, later) = later.split_first()?;
         let agrees = self.lease.is_none_or(|known| known.unit == unit);
-        self.lease = Some(Lease { text, unit });
+        self.lease = Some(ExpiryOption { text, unit });
         (agrees && !self.keep).then_some(later)
     }
 }
 
-impl Lease<'_> {
+impl ExpiryOption<'_> {
     /// The time of expiry. Neither the number nor the result may be less than 1, or exceed 64 bits.
     fn expiry(self, now: ServerTime) -> Result<Expiry, Failure> {
         let number = integer(self.text).ok_or(Failure::NOT_AN_INTEGER)?;
@@ -209,12 +216,12 @@ impl Lease<'_> {
 }
 
 /// `PTTL key`, in milliseconds. -2 if the key does not exist, and -1 if it never expires.
-pub(super) fn pttl(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn pttl(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     Ok(left(call, name).into())
 }
 
 /// `TTL key`, in seconds, rounded to the nearest.
-pub(super) fn ttl(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn ttl(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let left = left(call, name);
     let seconds = left.saturating_add(500) / 1_000;
     Ok(if left < 0 { left } else { seconds }.into())
@@ -229,7 +236,7 @@ fn left(call: &mut Call<'_>, name: &Bytes) -> i64 {
     }
 }
 
-pub(super) fn persist(call: &mut Call<'_>, name: &Bytes) -> Outcome {
+pub(super) fn persist(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
     let Some(Expiry::At(_)) = call.world.store.expiry(&key, call.now) else {
         return Ok(false.into());
@@ -244,7 +251,7 @@ pub(super) fn pexpire(
     name: &Bytes,
     millis: &Bytes,
     options: &[Bytes],
-) -> Outcome {
+) -> CommandResult {
     let allows = condition(options)?;
     let millis = integer(millis).ok_or(Failure::NOT_AN_INTEGER)?;
     let now = call.now.as_millis();
@@ -296,16 +303,32 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
 }
 
 /// `LPUSH key element [element ..]`.
-pub(super) fn lpush(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Bytes]) -> Outcome {
-    push(call, name, first, rest, End::Left)
+pub(super) fn lpush(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    first: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
+    push(call, name, first, rest, ListEnd::Left)
 }
 
 /// `RPUSH key element [element ..]`.
-pub(super) fn rpush(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Bytes]) -> Outcome {
-    push(call, name, first, rest, End::Right)
+pub(super) fn rpush(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    first: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
+    push(call, name, first, rest, ListEnd::Right)
 }
 
-fn push(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Bytes], end: End) -> Outcome {
+fn push(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    first: &Bytes,
+    rest: &[Bytes],
+    end: ListEnd,
+) -> CommandResult {
     let key = call.key(name);
     let elements: Vec<&Bytes> = core::iter::once(first).chain(rest).collect();
     Ok(call
@@ -316,19 +339,26 @@ fn push(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Bytes], end: E
 }
 
 /// `LRANGE key start stop`. Both ends are included. Negative numbers count from the end of the list.
-pub(super) fn lrange(call: &mut Call<'_>, name: &Bytes, start: &Bytes, stop: &Bytes) -> Outcome {
+pub(super) fn lrange(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    start: &Bytes,
+    stop: &Bytes,
+) -> CommandResult {
     let start = integer(start).ok_or(Failure::NOT_AN_INTEGER)?;
     let stop = integer(stop).ok_or(Failure::NOT_AN_INTEGER)?;
     let key = call.key(name);
     let list = match call.world.store.value(&key, call.now) {
-        None => return Ok(Answer::Array(Vec::new())),
-        Some(Value::Scores(_) | Value::String(_)) => return Err(Failure::WRONG_TYPE),
-        Some(Value::List(list)) => list,
+        None => return Ok(Response::Array(Vec::new())),
+        Some(Data::Scores(_) | Data::String(_)) => return Err(Failure::WRONG_TYPE),
+        Some(Data::List(list)) => list,
     };
     let skipped = index(start, list.len()).unwrap_or(0);
     let end = index(stop, list.len()).map_or(0, |stop| stop.saturating_add(1));
     let elements = list.iter().skip(skipped).take(end.saturating_sub(skipped));
-    Ok(Answer::Array(elements.cloned().map(Answer::Bulk).collect()))
+    Ok(Response::Array(
+        elements.cloned().map(Response::Bulk).collect(),
+    ))
 }
 
 /// The place of an index, which may be after the end of the list. `None` if it is before the first element.
@@ -343,7 +373,12 @@ fn index(index: i64, length: usize) -> Option<usize> {
 
 /// `ZADD key [XX] [GT] [CH] score member [score member ...]`, only with whole numbers. `XX` adds no new member, and `GT` never
 /// lowers a score. The reply counts new members, and with `CH` also those with a new score.
-pub(super) fn zadd(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn zadd(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    first: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
     if rest.is_empty() {
         return Err(Failure::arity("zadd"));
     }
@@ -377,18 +412,18 @@ pub(super) fn zadd(call: &mut Call<'_>, name: &Bytes, first: &Bytes, rest: &[Byt
             counted += i64::from(before.is_none() || counts_changes);
         }
     }
-    Ok(Answer::Integer(counted))
+    Ok(Response::Integer(counted))
 }
 
-pub(super) fn zscore(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Outcome {
-    Ok(score_of(call, name, member)?.map_or(Answer::Null, Answer::Score))
+pub(super) fn zscore(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> CommandResult {
+    Ok(score_of(call, name, member)?.map_or(Response::Null, Response::Score))
 }
 
 fn score_of(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Result<Option<i64>, Failure> {
     let key = call.key(name);
     match call.world.store.value(&key, call.now) {
         None => Ok(None),
-        Some(Value::Scores(scores)) => Ok(scores.get(member).copied()),
-        Some(Value::List(_) | Value::String(_)) => Err(Failure::WRONG_TYPE),
+        Some(Data::Scores(scores)) => Ok(scores.get(member).copied()),
+        Some(Data::List(_) | Data::String(_)) => Err(Failure::WRONG_TYPE),
     }
 }

@@ -6,53 +6,53 @@ use quorlock_resp::Protocol;
 
 use super::Call;
 use crate::channels::{Channel, Scope};
-use crate::reply::{Answer, Failure, Outcome};
-use crate::session::Session;
+use crate::reply::{CommandResult, Failure, Response};
+use crate::session::Peer;
 
 /// `SUBSCRIBE channel [channel ..]`: answers with a push for each channel, which contains the number of subscriptions of
 /// this connection.
 ///
 /// This needs RESP3. In RESP2, a connection with a subscription could not use other commands.
-pub(super) fn subscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn subscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     join(call, Scope::Everywhere, first, rest)
 }
 
 /// `SSUBSCRIBE channel [channel ..]`.
-pub(super) fn ssubscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> Outcome {
+pub(super) fn ssubscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     join(call, Scope::Slot, first, rest)
 }
 
 /// `UNSUBSCRIBE [channel ..]`: ends all subscriptions if no channel is given.
-pub(super) fn unsubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> Outcome {
+pub(super) fn unsubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> CommandResult {
     leave(call, Scope::Everywhere, channels)
 }
 
 /// `SUNSUBSCRIBE [channel ..]`.
-pub(super) fn sunsubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> Outcome {
+pub(super) fn sunsubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> CommandResult {
     leave(call, Scope::Slot, channels)
 }
 
 /// `PUBLISH channel message`: answers with the number of subscribers.
-pub(super) fn publish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> Outcome {
+pub(super) fn publish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> CommandResult {
     Ok(tell(call, Scope::Everywhere, channel, message))
 }
 
 /// `SPUBLISH channel message`.
-pub(super) fn spublish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> Outcome {
+pub(super) fn spublish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> CommandResult {
     Ok(tell(call, Scope::Slot, channel, message))
 }
 
 impl Scope {
     /// The name of a command or message; for the channels of hash slots, it begins with an `s`.
-    fn named(self, name: &str) -> Answer {
-        Answer::Bulk(match self {
+    fn named(self, name: &str) -> Response {
+        Response::Bulk(match self {
             Self::Everywhere => name.to_owned().into(),
             Self::Slot => format!("s{name}").into(),
         })
     }
 }
 
-fn join(call: &mut Call<'_>, scope: Scope, first: &Bytes, rest: &[Bytes]) -> Outcome {
+fn join(call: &mut Call<'_>, scope: Scope, first: &Bytes, rest: &[Bytes]) -> CommandResult {
     if call.session.protocol == Protocol::Resp2 {
         return Err(Failure::fixed(
             "ERR this node has subscriptions in RESP3 only: send HELLO 3 first",
@@ -72,12 +72,11 @@ fn join(call: &mut Call<'_>, scope: Scope, first: &Bytes, rest: &[Bytes]) -> Out
         let name = Some(channel.name);
         answers.push(confirmation(call.session, "subscribe", scope, name));
     }
-    Ok(Answer::Sequence(answers))
+    Ok(Response::Sequence(answers))
 }
 
-fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> Outcome {
-    let confirmed =
-        |session: &Session, channel| confirmation(session, "unsubscribe", scope, channel);
+fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
+    let confirmed = |session: &Peer, channel| confirmation(session, "unsubscribe", scope, channel);
     let mut left: Vec<Bytes> = channels.to_vec();
     if channels.is_empty() {
         let all = call.session.channels.iter();
@@ -96,13 +95,13 @@ fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> Outcome {
     if answers.is_empty() {
         answers.push(confirmed(call.session, None));
     }
-    Ok(Answer::Sequence(answers))
+    Ok(Response::Sequence(answers))
 }
 
-fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Answer {
+fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {
     let words = [channel, message].map(|word| Bytes::copy_from_slice(word));
-    let [channel_name, text] = words.map(Answer::Bulk);
-    let told = Answer::Push(vec![scope.named("message"), channel_name, text]);
+    let [channel_name, text] = words.map(Response::Bulk);
+    let told = Response::Push(vec![scope.named("message"), channel_name, text]);
     let channel = Channel {
         scope,
         name: channel.clone(),
@@ -115,18 +114,18 @@ fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> 
 }
 
 /// The push that ends a subscription because the slot has moved to another node.
-pub(crate) fn left(session: &Session, channel: &Channel) -> Answer {
+pub(crate) fn left(session: &Peer, channel: &Channel) -> Response {
     let name = Some(channel.name.clone());
     confirmation(session, "unsubscribe", Scope::Slot, name)
 }
 
 /// The push that confirms a change of one channel. Channels of hash slots are counted separately.
-fn confirmation(session: &Session, command: &str, scope: Scope, channel: Option<Bytes>) -> Answer {
+fn confirmation(session: &Peer, command: &str, scope: Scope, channel: Option<Bytes>) -> Response {
     let all = session.channels.iter();
     let listening = all.filter(|channel| channel.scope == scope).count();
-    Answer::Push(vec![
+    Response::Push(vec![
         scope.named(command),
-        channel.map_or(Answer::Null, Answer::Bulk),
+        channel.map_or(Response::Null, Response::Bulk),
         listening.into(),
     ])
 }

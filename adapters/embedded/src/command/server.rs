@@ -9,8 +9,8 @@ use quorlock_core::Endpoint;
 use super::Call;
 use super::connection::REDIS_VERSION;
 use crate::cluster::Subject;
-use crate::replicas::Wait;
-use crate::reply::{Answer, Failure, Outcome};
+use crate::replicas::PendingWait;
+use crate::reply::{CommandResult, Failure, Response};
 use crate::request::integer;
 use crate::script;
 use crate::store::Key;
@@ -23,7 +23,7 @@ const SECTIONS: [(&str, Section); 3] =
     [("server", server), ("clients", clients), ("memory", memory)];
 
 /// `INFO [section ..]`. An unknown section is empty.
-pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> Outcome {
+pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> CommandResult {
     let chosen = |name: &str| {
         wanted.is_empty()
             || wanted.iter().any(|section| {
@@ -37,7 +37,7 @@ pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> Outcome {
         .filter(|(name, _)| chosen(name))
         .map(|(_, section)| section(call))
         .collect();
-    Ok(Answer::Text(texts.join("\r\n").into()))
+    Ok(Response::Text(texts.join("\r\n").into()))
 }
 
 fn server(call: &Call<'_>) -> String {
@@ -91,39 +91,39 @@ fn section(title: &str, fields: &[(&str, &dyn Display)]) -> String {
 }
 
 /// `TIME`: the seconds, and the remaining microseconds.
-pub(super) fn time(call: &mut Call<'_>) -> Outcome {
+pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
     let micros = call.now.as_micros();
-    let part = |number: u64| Answer::Bulk(number.to_string().into());
-    Ok(Answer::Array(vec![
+    let part = |number: u64| Response::Bulk(number.to_string().into());
+    Ok(Response::Array(vec![
         part(micros / 1_000_000),
         part(micros % 1_000_000),
     ]))
 }
 
 /// `ASKING`: the node serves the next command even if the slot is still moving here.
-pub(super) fn asking(call: &mut Call<'_>) -> Outcome {
+pub(super) fn asking(call: &mut Call<'_>) -> CommandResult {
     if call.world.cluster.is_none() {
         return Err(Failure::NO_CLUSTER);
     }
     call.session.asking = true;
-    Ok(Answer::OK)
+    Ok(Response::OK)
 }
 
 /// `CLUSTER SLOTS`: for each range of slots, the host and port of its primary. Servers also send the ids of nodes and their
 /// replicas, which do not exist here.
-pub(super) fn slots(call: &mut Call<'_>) -> Outcome {
+pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
     let view = call.world.cluster.as_ref().ok_or(Failure::NO_CLUSTER)?;
-    let number = |number: u16| Answer::Integer(number.into());
+    let number = |number: u16| Response::Integer(number.into());
     let address = |Endpoint { host, port }: &Endpoint| {
         let host = Bytes::copy_from_slice(host.as_bytes());
-        Answer::Array(vec![Answer::Bulk(host), number(*port)])
+        Response::Array(vec![Response::Bulk(host), number(*port)])
     };
     let ranges = view.ranges().into_iter();
     let told = ranges.map(|(slots, owner)| {
         let (first, last) = (number(*slots.start()), number(*slots.end()));
-        Answer::Array(vec![first, last, address(owner)])
+        Response::Array(vec![first, last, address(owner)])
     });
-    Ok(Answer::Array(told.collect()))
+    Ok(Response::Array(told.collect()))
 }
 
 /// Whether the node serves this command of a client or a script.
@@ -164,13 +164,13 @@ fn subject<'a>(name: &str, arguments: &'a [Bytes]) -> Subject<'a> {
 
 /// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last command of this
 /// connection, also those of other connections. Answers when there are enough, or after `timeout` milliseconds; 0 means no limit.
-pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> Outcome {
+pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> CommandResult {
     let replicas = integer(replicas).ok_or(Failure::NOT_AN_INTEGER)?;
     let timeout = integer(timeout).ok_or(Failure::fixed(
         "ERR timeout is not an integer or out of range",
     ))?;
     let timeout = u64::try_from(timeout).map_err(|_| Failure::fixed("ERR timeout is negative"))?;
-    let wait = Wait {
+    let wait = PendingWait {
         replicas: usize::try_from(replicas).unwrap_or(0),
         offset: call.session.seen,
         until: (timeout > 0).then(|| call.now.after(Duration::from_millis(timeout))),
@@ -179,5 +179,5 @@ pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> Ou
         return Ok(heard.into());
     }
     call.session.waiting = Some(wait);
-    Ok(Answer::Sequence(Vec::new()))
+    Ok(Response::Sequence(Vec::new()))
 }
