@@ -17,7 +17,7 @@ use quorlock_core::{
 use crate::error::Lost;
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{AllNames, ClientState, Handle, LockProgress, LockState};
+use crate::shared::{AllNames, ClientState, Handle, LockProgress, LockState, Phase};
 use crate::watched::{WaitUntil, Wakers, wake};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background, without blocking.
@@ -103,17 +103,17 @@ impl Guard {
 
     async fn released(mut self) -> Release {
         let client = &self.handle.state;
-        let released = self.state.wait(|progress| match progress.released {
-            Some(released) => Some(Some(released)),
+        let released = self.state.wait(|progress| {
+            if let Phase::Lost(_, Some(released)) = progress.phase {
+                return Some(Some((released, progress.errors.to_vec())));
+            }
             // the client's task has ended and reports nothing any more
-            None => progress.abandoned.then_some(None),
+            progress.abandoned.then_some(None)
         });
         match released.await {
-            Some(released) => {
-                let errors = self.state.read(|progress| progress.errors.clone());
-                let release = Release::new(&released, errors, client);
+            Some((released, errors)) => {
                 self.is_released = true;
-                release
+                Release::new(&released, errors, client)
             }
             None => Release::unknown(self.valid_until(), client.names()),
         }

@@ -223,7 +223,7 @@ impl Outcome {
                 valid_until: progress.valid_until,
                 ..acquired.clone()
             })),
-            Phase::Lost(cause) => Some(Self::Ended(*cause)),
+            Phase::Lost(cause, _) => Some(Self::Ended(*cause)),
             Phase::Refused(failed) => Some(Self::Refused(failed.clone())),
             Phase::Waiting => None,
         }

@@ -419,11 +419,9 @@ pub(crate) struct LockProgress {
     /// The number of renewals that succeeded or failed.
     pub(crate) decided: usize,
     /// The failure of the last renewal, if it failed.
-    pub(crate) failure: Option<ExtendFailed>,
+    pub(crate) failure: Option<Box<ExtendFailed>>,
     /// The error replies of servers to that renewal, or to the release.
-    pub(crate) errors: Vec<(NodeId, ServerError)>,
-    /// The result of the release.
-    pub(crate) released: Option<Released>,
+    pub(crate) errors: Box<[(NodeId, ServerError)]>,
     /// The client's task has ended, so this state will not change any more.
     pub(crate) abandoned: bool,
 }
@@ -431,15 +429,15 @@ pub(crate) struct LockProgress {
 #[derive(Debug)]
 pub(crate) enum Phase {
     Held(Acquired),
-    /// The lock has ended for this reason, perhaps before it was granted.
-    Lost(LostCause),
+    /// The lock has ended for this reason, perhaps before it was granted. The result of its release follows.
+    Lost(LostCause, Option<Released>),
     Refused(AcquireFailed),
     /// The client asks the nodes for the lock.
     Waiting,
 }
 
 impl LockProgress {
-    pub(crate) const fn new(keys: Keys, ttl: Ttl) -> Self {
+    pub(crate) fn new(keys: Keys, ttl: Ttl) -> Self {
         Self {
             keys,
             phase: Phase::Waiting,
@@ -448,8 +446,8 @@ impl LockProgress {
             extended: 0,
             decided: 0,
             failure: None,
-            errors: Vec::new(),
-            released: None,
+            errors: Box::default(),
+
             abandoned: false,
         }
     }
@@ -460,7 +458,7 @@ impl LockState {
     pub(crate) fn deliver(
         &self,
         event: &Event,
-        errors: Vec<(NodeId, ServerError)>,
+        errors: Box<[(NodeId, ServerError)]>,
         wakers: &mut Wakers,
     ) {
         self.update(wakers, |progress| match event {
@@ -478,14 +476,16 @@ impl LockState {
             }
             Event::ExtendFailed(failed) => {
                 progress.decided += 1;
-                progress.failure = Some(failed.clone());
+                progress.failure = Some(Box::new(failed.clone()));
                 progress.errors = errors;
             }
             Event::Lost(lost) => progress.end(lost.cause.into()),
             Event::Released(released) => {
-                progress.released = Some(*released);
                 progress.errors = errors;
                 progress.end(LostCause::Released);
+                if let Phase::Lost(_, result) = &mut progress.phase {
+                    *result = Some(*released);
+                }
             }
             Event::Acquired(_) | Event::Closed(_) | Event::Inspected(_) | Event::Node(_) => {}
         });
@@ -509,7 +509,7 @@ impl LockProgress {
     /// Ends the lock. Only the first cause counts.
     fn end(&mut self, cause: LostCause) {
         if matches!(self.phase, Phase::Held(_) | Phase::Waiting) {
-            self.phase = Phase::Lost(cause);
+            self.phase = Phase::Lost(cause, None);
         }
     }
 
@@ -518,7 +518,7 @@ impl LockProgress {
         match self.phase {
             Phase::Held(_) if now < self.valid_until => None,
             Phase::Held(_) => Some(LostCause::Expired),
-            Phase::Lost(cause) => Some(cause),
+            Phase::Lost(cause, _) => Some(cause),
             // a lock without a guard
             Phase::Refused(_) | Phase::Waiting => Some(LostCause::Released),
         }
