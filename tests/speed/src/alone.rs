@@ -22,22 +22,20 @@ const SUBJECTS: [Subject; 4] = [
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let commands = Commands::plain(fleet);
     let mut rows = Vec::new();
-    for nodes in effort.nodes {
-        let nodes = &fleet[..*nodes];
+    let scenes = effort.nodes.iter().map(|nodes| (&fleet[..*nodes], None));
+    for (nodes, frozen) in scenes.chain([(&fleet[..], fleet.last())]) {
         let mut took = vec![Vec::new(); 1 + SUBJECTS.len()];
         for _ in 0..effort.rounds {
-            took[0].extend(raw::round_trips(nodes, &commands, effort.span));
+            if frozen.is_none() {
+                took[0].extend(raw::round_trips(nodes, &commands, effort.span));
+            }
             for (subject, took) in SUBJECTS.iter().zip(&mut took[1..]) {
-                took.extend(acquires(*subject, nodes, None, effort.span));
+                took.extend(acquires(*subject, nodes, frozen, effort.span));
             }
         }
-        rows.push(row(nodes.len().to_string(), &took));
+        let name = format!("{}{}", nodes.len(), frozen.map_or("", |_| ", one frozen"));
+        rows.push(row(name, &took));
     }
-    let mut took = vec![Vec::new(); 1 + SUBJECTS.len()];
-    for (subject, took) in SUBJECTS.iter().zip(&mut took[1..]) {
-        took.extend(acquires(*subject, fleet, fleet.last(), effort.span));
-    }
-    rows.push(row(format!("{}, one frozen", fleet.len()), &took));
     let names = SUBJECTS.map(Subject::name);
     let heads = [&["nodes", "raw round trip"][..], &names].concat();
     format!(

@@ -1,16 +1,18 @@
 //! How often does a key change its owner that tasks of several clients want?
 
 use core::time::Duration;
+use std::io::{self, BufRead, BufReader, Write};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Instant;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Server};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::Effort;
 use crate::figures::{median, p50_and_p99, table};
-use crate::subject::{Locks, Subject, urls};
+use crate::subject::{Locks, Subject};
 
 const SUBJECTS: [Subject; 4] = [
     Subject::Tokio,
@@ -19,7 +21,7 @@ const SUBJECTS: [Subject; 4] = [
     Subject::Rslock,
 ];
 
-/// Each has a thread, a runtime and connections of its own, as in a process of its own.
+/// Each client is a process.
 const CLIENTS: usize = 4;
 
 /// Tasks of each client.
@@ -28,9 +30,7 @@ const TASKS: usize = 16;
 /// The owners of a round.
 #[derive(Clone, Debug)]
 struct Owners {
-    /// The client that had the lock last, and when it began to give it back.
-    last: Option<(usize, Instant)>,
-    /// From there to the next owner, where that was a task of another client.
+    /// The times from a release to the next owner, if that was a task of another client.
     took: Vec<Duration>,
     /// How often each task has had the lock.
     turns: Vec<u32>,
@@ -51,7 +51,7 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let mut rows = Vec::new();
     for (nodes, frozen) in scenes {
         let mut rounds = vec![Vec::new(); SUBJECTS.len()];
-        for _ in 0..effort.rounds.min(3) {
+        for _ in 0..effort.rounds {
             for (subject, rounds) in SUBJECTS.iter().zip(&mut rounds) {
                 rounds.push(compete(*subject, nodes, frozen, effort.span));
             }
@@ -73,62 +73,89 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         }
     }
     format!(
-        "{CLIENTS} clients with {TASKS} tasks each want one key. The time is from the release to the next owner in another client, \
+        "{CLIENTS} processes with {TASKS} tasks each want one key. The time is from the release to the next owner in another client, \
          median / 99th percentile. Fairness is Jain's index over the tasks: 1 where all had the lock equally often:\n\n{}",
         table(&heads, &rows)
     )
 }
 
 fn compete(subject: Subject, nodes: &[Server], frozen: Option<&Server>, span: Duration) -> Owners {
-    let owners = Arc::new(Mutex::new(Owners {
-        last: None,
-        took: Vec::new(),
-        turns: vec![0; CLIENTS * TASKS],
-    }));
-    let started: Vec<_> = (0..CLIENTS).map(|_| subject.start(&urls(nodes))).collect();
+    let mut clients = [(); CLIENTS].map(|()| {
+        let mut command = subject.process("--compete", nodes);
+        let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut process = process.expect("this program again");
+        let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
+        lines
+            .next()
+            .and_then(Result::ok)
+            .expect("a client that is ready");
+        (process, lines)
+    });
     frozen.inspect(|node| node.pause());
-    let until = Instant::now() + span;
-    let threads = started
-        .into_iter()
-        .enumerate()
-        .map(|(client, (runtime, locks))| {
-            let owners = Arc::clone(&owners);
-            thread::spawn(move || {
-                let task = |task| want(locks.clone(), Arc::clone(&owners), client, task);
-                runtime.run_until(until, (0..TASKS).map(task));
-            })
-        });
-    let threads: Vec<_> = threads.collect();
-    for thread in threads {
-        thread.join().expect("a client");
+    let until = (shared_clock() + span).as_micros();
+    for (process, _) in &mut clients {
+        writeln!(process.stdin.take().expect("a pipe"), "{until}").expect("the start");
+    }
+    let mut grants = Vec::new();
+    for (client, (mut process, lines)) in clients.into_iter().enumerate() {
+        for line in lines.map_while(Result::ok) {
+            let (at, task) = line.split_once(' ').expect("two numbers");
+            let at = Duration::from_micros(at.parse().expect("a time"));
+            grants.push((at, client, task.parse().expect("a task")));
+        }
+        assert!(process.wait().expect("a client").success());
     }
     frozen.inspect(|node| node.resume());
     // the last owner of a library may have left its lock there
     for node in nodes {
         Connection::to(node).order(&["FLUSHALL"]);
     }
-    let owners = owners.lock().expect("the owners");
-    owners.clone()
+    Owners::of(grants)
 }
 
-async fn want(locks: Locks, owners: Arc<Mutex<Owners>>, client: usize, task: usize) {
+/// The work of one process. It reads the end of the round from stdin, and then prints the time and the task of each grant.
+pub(crate) fn take_part(subject: Subject, urls: &[String]) {
+    let (runtime, locks) = subject.start(urls);
+    println!("ready");
+    let until = io::read_to_string(io::stdin()).expect("the start");
+    let until = Duration::from_micros(until.trim().parse().expect("a time"));
+    let grants = Arc::default();
+    let tasks = (0..TASKS).map(|task| want(locks.clone(), Arc::clone(&grants), task));
+    runtime.run_until(Instant::now() + until.saturating_sub(shared_clock()), tasks);
+    for (at, task) in grants.lock().expect("the grants").iter() {
+        println!("{} {task}", at.as_micros());
+    }
+}
+
+/// A time that all processes of the machine can compare.
+fn shared_clock() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Monotonic)).expect("no time is negative")
+}
+
+async fn want(locks: Locks, grants: Arc<Mutex<Vec<(Duration, usize)>>>, task: usize) {
     loop {
         let held = locks.acquire("contended").await;
-        owners.lock().expect("the owners").note(client, task);
+        grants
+            .lock()
+            .expect("the grants")
+            .push((shared_clock(), task));
         held.release().await;
     }
 }
 
 impl Owners {
-    /// A task has the lock and gives it back at once.
-    fn note(&mut self, client: usize, task: usize) {
-        let now = Instant::now();
-        if let Some((last, released)) = self.last.replace((client, now))
-            && last != client
-        {
-            self.took.push(now - released);
+    /// From the time, the client and the task of each grant. Each owner has released the lock at once.
+    fn of(mut grants: Vec<(Duration, usize, usize)>) -> Self {
+        grants.sort_unstable();
+        let mut turns = vec![0; CLIENTS * TASKS];
+        for (_, client, task) in &grants {
+            turns[client * TASKS + task] += 1;
         }
-        self.turns[client * TASKS + task] += 1;
+        let changes = grants.windows(2).filter(|pair| pair[0].1 != pair[1].1);
+        let took = changes
+            .map(|pair| pair[1].0.saturating_sub(pair[0].0))
+            .collect();
+        Self { took, turns }
     }
 
     /// Jain's index: 1 where all tasks had the lock equally often, 1 / 64 where one had it always.

@@ -1,4 +1,4 @@
-//! Medians, and tables in Markdown.
+//! Medians, and tables and bar charts in Markdown.
 
 use core::time::Duration;
 
@@ -45,4 +45,20 @@ pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
         .into_iter()
         .chain(rows.iter().map(line))
         .collect()
+}
+
+/// A bar for each rate, with its name before it and its ratio to the last rate after it.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "from 0 to 50"
+)]
+pub(crate) fn bars(names: &[&str], rates: &[f64]) -> String {
+    let highest = rates.iter().copied().fold(0.0, f64::max);
+    let lines = names.iter().zip(rates).map(|(name, rate)| {
+        let bar = "█".repeat((50.0 * rate / highest).round() as usize);
+        let ratio = rate / rates[rates.len() - 1];
+        format!("{name:>20} {bar:50} {rate:7.0}/s {ratio:5.2}")
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }

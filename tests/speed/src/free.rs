@@ -8,7 +8,7 @@ use quorlock_tests::servers::{Fleet, Server};
 
 use crate::Effort;
 use crate::commands::Commands;
-use crate::figures::{median, table};
+use crate::figures::{bars, median, table};
 use crate::raw;
 use crate::round::Round;
 use crate::subject::{Locks, Subject, urls};
@@ -20,7 +20,7 @@ enum Runner {
     Subject(Subject),
 }
 
-/// Two tables: pairs per second as ratios to the raw loop, and processor time.
+/// Pairs per second as a bar chart and as ratios to the raw loop, and processor time.
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let mut heads = vec!["nodes", "tasks", "raw loop", "with our commands"];
     let mut runners = vec![
@@ -37,12 +37,17 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         heads.push(subject.name());
         runners.push(Runner::Subject(subject));
     }
-    let (mut rates, mut costs) = (Vec::new(), Vec::new());
+    let (mut rates, mut costs, mut charts) = (Vec::new(), Vec::new(), Vec::new());
+    let most = effort.tasks[effort.tasks.len() - 1];
     for nodes in effort.nodes {
         for tasks in effort.tasks {
             let rounds = interleaved(&runners, &fleet[..*nodes], *tasks, effort);
             let first = [nodes.to_string(), tasks.to_string()];
             let of = |figure: fn(&Round) -> f64| rounds.iter().map(move |it| median(it, figure));
+            if *tasks == most {
+                let rates: Vec<_> = of(|round| round.rate).collect();
+                charts.push(format!("nodes: {nodes}\n{}\n", bars(&heads[2..], &rates)));
+            }
             let raw = median(&rounds[0], |round| round.rate);
             let ratios = of(|round| round.rate).map(|rate| format!("{:.2}", rate / raw));
             let ratios = [format!("{raw:.0}/s")].into_iter().chain(ratios.skip(1));
@@ -54,8 +59,10 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         }
     }
     format!(
-        "Pairs of acquire and release per second; from the second subject on, over the raw loop:\n\n{}\n\
+        "Pairs of acquire and release per second with {most} tasks, and their ratio to rslock:\n\n```text\n{}```\n\n\
+         Pairs of acquire and release per second; from the second subject on, over the raw loop:\n\n{}\n\
          Processor time of a pair in microseconds, client + all servers:\n\n{}",
+        charts.join("\n"),
         table(&heads, &rates),
         table(&heads, &costs)
     )

@@ -1,28 +1,26 @@
 //! How much memory do locks take while they are held?
 
-use std::env;
+use core::time::Duration;
 use std::fs;
-use std::process::Command;
+use std::thread;
 
 use quorlock_tests::servers::Fleet;
 
 use crate::figures::table;
-use crate::subject::{Subject, urls};
+use crate::subject::Subject;
 
 const LOCKS: usize = 10_000;
+
+/// After this time, each lease of 10 s was renewed.
+const RENEWED: Duration = Duration::from_secs(4);
 
 const SUBJECTS: [Subject; 3] = [Subject::Tokio, Subject::Smol, Subject::Rslock];
 
 /// A table of megabytes.
 pub(crate) fn measure(fleet: &Fleet) -> String {
     let rows = [1, 5].map(|nodes| {
-        let urls = urls(&fleet[..nodes]);
         let figures = SUBJECTS.map(|subject| {
-            let program = env::current_exe().expect("this program");
-            let command = Command::new(program)
-                .args(["--hold", subject.name()])
-                .args(&urls)
-                .output();
+            let command = subject.process("--hold", &fleet[..nodes]).output();
             let output = command.expect("this program again");
             String::from_utf8_lossy(&output.stdout).trim().to_owned()
         });
@@ -30,21 +28,21 @@ pub(crate) fn measure(fleet: &Fleet) -> String {
     });
     let heads = [&["nodes"][..], &SUBJECTS.map(Subject::name)].concat();
     format!(
-        "Megabytes that {LOCKS} held locks take in the client:\n\n{}",
+        "Megabytes that {LOCKS} held locks take in the client, after quorlock has renewed them (rslock does not):\n\n{}",
         table(&heads, &rows)
     )
 }
 
 /// What a process of its own does: takes the locks, and prints how much it has grown.
-pub(crate) fn hold(subject: &str, urls: &[String]) {
-    let subject = SUBJECTS.into_iter().find(|it| it.name() == subject);
-    let (runtime, locks) = subject.expect("a subject that holds locks").start(urls);
+pub(crate) fn hold(subject: Subject, urls: &[String]) {
+    let (runtime, locks) = subject.start(urls);
     runtime.block_on(async {
         let before = resident();
         let mut held = Vec::with_capacity(LOCKS);
         for lock in 0..LOCKS {
             held.push(locks.acquire(&format!("held:{lock}")).await);
         }
+        thread::sleep(RENEWED);
         println!("{:.1}", (resident() - before) / 1e6);
         for lock in held {
             lock.release().await;

@@ -35,6 +35,8 @@ use std::thread;
 use clap::{Parser, ValueEnum};
 use quorlock_tests::servers::{Fleet, Make, Options};
 
+use crate::subject::Subject;
+
 /// How fast locks are taken.
 #[derive(Parser)]
 struct Arguments {
@@ -47,9 +49,15 @@ struct Arguments {
     /// Writes what it prints into RESULTS.md.
     #[arg(long)]
     write: bool,
-    /// Takes many locks of these nodes and prints how much memory they need: the program calls itself with this.
-    #[arg(long, num_args = 2.., value_names = ["SUBJECT", "URL"], hide = true)]
-    hold: Vec<String>,
+    /// Takes many locks and prints how much memory they need: the program calls itself with this.
+    #[arg(long, hide = true)]
+    hold: Option<Subject>,
+    /// Competes for one key: the program calls itself with this.
+    #[arg(long, hide = true)]
+    compete: Option<Subject>,
+    /// The nodes for `hold` and `compete`.
+    #[arg(long, num_args = 1.., hide = true)]
+    urls: Vec<String>,
     /// Takes locks of nodes in memory: the program calls itself with this under valgrind.
     #[arg(long, num_args = 3, value_names = ["NODES", "TASKS", "PAIRS"], hide = true)]
     count: Vec<usize>,
@@ -90,8 +98,12 @@ const SHORT: Effort = Effort {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let [subject, urls @ ..] = &arguments.hold[..] {
-        held::hold(subject, urls);
+    if let Some(subject) = arguments.compete {
+        contended::take_part(subject, &arguments.urls);
+        return ExitCode::SUCCESS;
+    }
+    if let Some(subject) = arguments.hold {
+        held::hold(subject, &arguments.urls);
         return ExitCode::SUCCESS;
     }
     if let [nodes, tasks, pairs] = arguments.count[..] {

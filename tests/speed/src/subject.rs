@@ -2,6 +2,8 @@
 
 use core::future::Future;
 use core::time::Duration;
+use std::env;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,7 +14,8 @@ use smol::Executor;
 use tokio::task::JoinSet;
 
 /// What is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
 pub(crate) enum Subject {
     /// quorlock on tokio, with its default settings.
     Tokio,
@@ -36,6 +39,15 @@ impl Subject {
             Self::SmolUnfenced => "smol, no fencing",
             Self::Rslock => "rslock",
         }
+    }
+
+    /// This program again, in a process that does the `work` of one client.
+    pub(crate) fn process(self, work: &str, nodes: &[Server]) -> Command {
+        let mut command = Command::new(env::current_exe().expect("this program"));
+        command
+            .args([work, &format!("{self:?}"), "--urls"])
+            .args(urls(nodes));
+        command
     }
 
     /// A runtime, and a client in it that has taken a lock before.
