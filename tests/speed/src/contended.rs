@@ -27,6 +27,9 @@ const CLIENTS: usize = 4;
 /// Tasks of each client.
 const TASKS: usize = 16;
 
+/// The start of a round does not count: the clients subscribe, and each one has to notice a frozen node.
+const WARM_UP: Duration = Duration::from_millis(100);
+
 /// The owners of a round.
 #[derive(Clone, Debug)]
 struct Owners {
@@ -48,16 +51,17 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     ];
     let mut scenes: Vec<_> = [1, 5].map(|nodes| (&fleet[..nodes], None)).into();
     scenes.push((&fleet[..], fleet.last()));
+    let span = effort.span * 2;
     let mut rows = Vec::new();
     for (nodes, frozen) in scenes {
         let mut rounds = vec![Vec::new(); SUBJECTS.len()];
         for _ in 0..effort.rounds {
             for (subject, rounds) in SUBJECTS.iter().zip(&mut rounds) {
-                rounds.push(compete(*subject, nodes, frozen, effort.span));
+                rounds.push(compete(*subject, nodes, frozen, span));
             }
         }
         for (subject, rounds) in SUBJECTS.iter().zip(&rounds) {
-            let rate = |count: f64| format!("{:.0}", count / effort.span.as_secs_f64());
+            let rate = |count: f64| format!("{:.0}", count / span.as_secs_f64());
             let took: Vec<_> = rounds
                 .iter()
                 .flat_map(|it| it.took.iter().copied())
@@ -73,7 +77,8 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         }
     }
     format!(
-        "{CLIENTS} processes with {TASKS} tasks each want one key. The time is from the release to the next owner in another client, \
+        "{CLIENTS} processes with {TASKS} tasks each want one key; the first {WARM_UP:?} of a round do not count. \
+         The time is from the release to the next owner in another client, \
          median / 99th percentile. Fairness is Jain's index over the tasks: 1 where all had the lock equally often:\n\n{}",
         table(&heads, &rows)
     )
@@ -92,7 +97,8 @@ fn compete(subject: Subject, nodes: &[Server], frozen: Option<&Server>, span: Du
         (process, lines)
     });
     frozen.inspect(|node| node.pause());
-    let until = (shared_clock() + span).as_micros();
+    let from = shared_clock() + WARM_UP;
+    let until = (from + span).as_micros();
     for (process, _) in &mut clients {
         writeln!(process.stdin.take().expect("a pipe"), "{until}").expect("the start");
     }
@@ -110,6 +116,7 @@ fn compete(subject: Subject, nodes: &[Server], frozen: Option<&Server>, span: Du
     for node in nodes {
         Connection::to(node).order(&["FLUSHALL"]);
     }
+    grants.retain(|(at, ..)| (from..from + span).contains(at));
     Owners::of(grants)
 }
 
