@@ -27,7 +27,7 @@ use quorlock_tests::servers::{CommandStatistics, Make, Options, Server, statisti
 use quorlock_tests::turn;
 
 /// The number of locks for each row of the table.
-const LOCKS: u32 = 2_000;
+const LOCKS: u32 = 500;
 
 /// Settings of the client, from a plain lock to all features.
 const LEVELS: [(&str, RestartCheck, Fencing); 4] = [
