@@ -72,7 +72,7 @@ impl CommandDecoder {
             return self.scanner.failure().map_or(Ok(None), Err);
         };
         let tape = self.scanner.tape();
-        if tape.iter().skip(1).any(|node| node.tag != Tag::Bulk) {
+        if tape.iter().skip(1).any(|entry| entry.tag != Tag::Bulk) {
             return Err(DecodeError::new(ErrorKind::Argument, 0));
         }
         let frame = Frame::new(tape, input, len);

@@ -57,14 +57,14 @@ impl Decoder {
             Some(tiny) => Some(tiny),
             None => self.scanner.bulk(input),
         };
-        let (len, nodes, root) = match single {
-            Some(single) => (single.len, &[][..], single.node),
+        let (len, entries, root) = match single {
+            Some(single) => (single.len, &[][..], single.entry),
             None => match self.scanner.advance(input) {
                 Some(len) => (len, self.scanner.tape(), TapeEntry::NULL),
                 None => return self.unfinished(),
             },
         };
-        Ok(Some(Reply::new(input, len, nodes, root)))
+        Ok(Some(Reply::new(input, len, entries, root)))
     }
 
     /// Splits the next complete reply off the front of `input`. `None` if more bytes are needed.
@@ -76,7 +76,7 @@ impl Decoder {
         match self.scanner.tiny(input) {
             Some(tiny) => {
                 input.advance(tiny.len);
-                Ok(Some(Frame::tiny(tiny.node)))
+                Ok(Some(Frame::tiny(tiny.entry)))
             }
             None => self.decode_larger_frame(input),
         }
@@ -85,7 +85,7 @@ impl Decoder {
     #[inline(never)]
     fn decode_larger_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
         if let Some(bulk) = self.scanner.bulk(input) {
-            return Ok(Some(Frame::new(&[bulk.node], input, bulk.len)));
+            return Ok(Some(Frame::new(&[bulk.entry], input, bulk.len)));
         }
         match self.scanner.advance(input) {
             Some(len) => Ok(Some(Frame::new(self.scanner.tape(), input, len))),

@@ -34,13 +34,13 @@ enum Content {
 const _: () = assert!(size_of::<Result<Option<Frame>, DecodeError>>() == 16);
 
 /// The most values and bytes of a short reply. All of this is written for each reply, so more room would be slower.
-const SHORT_NODES: usize = 6;
+const SHORT_ENTRIES: usize = 6;
 const SHORT_BYTES: usize = 78;
 
 #[derive(Clone)]
 struct Short {
-    /// The nodes of the tape, and unused ones.
-    nodes: [TapeEntry; SHORT_NODES],
+    /// The entries of the tape, and unused ones.
+    entries: [TapeEntry; SHORT_ENTRIES],
     count: u8,
     /// The bytes of the reply, and unused ones.
     bytes: [u8; SHORT_BYTES],
@@ -50,16 +50,16 @@ struct Short {
 #[derive(Clone)]
 struct Long {
     bytes: Bytes,
-    /// The nodes of the tape. Empty if the reply is a single value, which is in `root`.
-    nodes: Box<[TapeEntry]>,
+    /// The entries of the tape. Empty if the reply is a single value, which is in `root`.
+    entries: Box<[TapeEntry]>,
     root: TapeEntry,
 }
 
 impl Frame {
     #[inline]
-    pub(crate) const fn tiny(node: TapeEntry) -> Self {
+    pub(crate) const fn tiny(entry: TapeEntry) -> Self {
         Self {
-            content: Content::Tiny(node),
+            content: Content::Tiny(entry),
         }
     }
 
@@ -84,17 +84,22 @@ impl Frame {
     #[must_use]
     pub fn as_reply(&self) -> Reply<'_> {
         match &self.content {
-            Content::Tiny(node) => {
-                let bytes = tiny_bytes(*node);
-                Reply::new(bytes, bytes.len(), &[], *node)
+            Content::Tiny(entry) => {
+                let bytes = tiny_bytes(*entry);
+                Reply::new(bytes, bytes.len(), &[], *entry)
             }
             Content::Short(short) => {
-                let nodes = short.nodes.get(..usize::from(short.count));
-                let nodes = nodes.unwrap_or_default();
-                Reply::new(&short.bytes, usize::from(short.len), nodes, TapeEntry::NULL)
+                let entries = short.entries.get(..usize::from(short.count));
+                let entries = entries.unwrap_or_default();
+                Reply::new(
+                    &short.bytes,
+                    usize::from(short.len),
+                    entries,
+                    TapeEntry::NULL,
+                )
             }
             Content::Long(long) => {
-                Reply::new(&long.bytes, long.bytes.len(), &long.nodes, long.root)
+                Reply::new(&long.bytes, long.bytes.len(), &long.entries, long.root)
             }
         }
     }
@@ -133,21 +138,21 @@ impl Short {
     /// Copies the first `len` bytes of `input` and their tape, if they are short enough.
     #[inline]
     fn new(tape: &[TapeEntry], input: &[u8], len: usize) -> Option<Box<Self>> {
-        if tape.len() > SHORT_NODES || len > SHORT_BYTES {
+        if tape.len() > SHORT_ENTRIES || len > SHORT_BYTES {
             return None;
         }
         let mut short = Box::new(Self {
-            nodes: [TapeEntry::NULL; SHORT_NODES],
+            entries: [TapeEntry::NULL; SHORT_ENTRIES],
             count: u8::try_from(tape.len()).ok()?,
             bytes: [0; SHORT_BYTES],
             len: u8::try_from(len).ok()?,
         });
-        // Copies each field by itself, because the scanner has just written them in the same way. Reading a whole node right
+        // Copies each field by itself, because the scanner has just written them in the same way. Reading a whole entry right
         // after that would make the processor wait.
-        for (place, node) in short.nodes.iter_mut().zip(tape) {
-            place.value = node.value;
-            place.len = node.len;
-            place.tag = node.tag;
+        for (place, entry) in short.entries.iter_mut().zip(tape) {
+            place.value = entry.value;
+            place.len = entry.len;
+            place.tag = entry.tag;
         }
         // Copying a fixed number of bytes needs neither a call nor a branch that is hard to predict.
         match input.first_chunk() {
@@ -169,19 +174,23 @@ fn copy_end(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
 
 impl Long {
     fn new(tape: &[TapeEntry], bytes: Bytes) -> Self {
-        let (nodes, root) = match tape {
+        let (entries, root) = match tape {
             [root] => (Box::default(), *root),
-            nodes => (nodes.into(), TapeEntry::NULL),
+            entries => (entries.into(), TapeEntry::NULL),
         };
-        Self { bytes, nodes, root }
+        Self {
+            bytes,
+            entries,
+            root,
+        }
     }
 }
 
 /// The bytes of a tiny value. The null of RESP3 has the value 1, and that of RESP2 has 0.
 #[inline]
-fn tiny_bytes(node: TapeEntry) -> &'static [u8] {
+fn tiny_bytes(entry: TapeEntry) -> &'static [u8] {
     const DIGITS: &[u8; 40] = b":0\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n:8\r\n:9\r\n";
-    match (node.tag, node.value) {
+    match (entry.tag, entry.value) {
         (Tag::Simple, _) => b"+OK\r\n",
         (Tag::Null, 0) => b"$-1\r\n",
         (Tag::Null, _) => b"_\r\n",

@@ -14,17 +14,17 @@ use crate::value::Value;
 /// `Copy`, so a caller can look ahead with a copy.
 #[derive(Clone, Copy)]
 pub struct Items<'a> {
-    nodes: &'a [TapeEntry],
+    entries: &'a [TapeEntry],
     frame: &'a [u8],
     left: u32,
 }
 
 impl<'a> Items<'a> {
-    /// Iterates over the next `len` values of `nodes`.
+    /// Iterates over the next `len` values of `entries`.
     #[inline]
-    pub(crate) fn new(len: u32, nodes: &'a [TapeEntry], frame: &'a [u8]) -> Self {
+    pub(crate) fn new(len: u32, entries: &'a [TapeEntry], frame: &'a [u8]) -> Self {
         Self {
-            nodes,
+            entries,
             frame,
             left: len,
         }
@@ -33,22 +33,26 @@ impl<'a> Items<'a> {
     /// The attributes that the server has added to the next element. If there are several in a row, the first one.
     #[must_use]
     pub fn attributes(&self) -> Option<Pairs<'a>> {
-        attributes_of(self.nodes, self.frame)
+        attributes_of(self.entries, self.frame)
     }
 
-    /// All remaining nodes, parents first, and the bytes to which they refer.
-    pub(crate) fn nodes(&self) -> (&'a [TapeEntry], &'a [u8]) {
-        (self.nodes, self.frame)
+    /// All remaining entries, parents first, and the bytes to which they refer.
+    pub(crate) fn entries(&self) -> (&'a [TapeEntry], &'a [u8]) {
+        (self.entries, self.frame)
     }
 }
 
 /// The first attribute at the front of a tape, if there is one.
-pub(crate) fn attributes_of<'a>(nodes: &'a [TapeEntry], frame: &'a [u8]) -> Option<Pairs<'a>> {
-    let (node, rest) = nodes.split_first()?;
-    if node.tag != Tag::Attribute {
+pub(crate) fn attributes_of<'a>(entries: &'a [TapeEntry], frame: &'a [u8]) -> Option<Pairs<'a>> {
+    let (entry, rest) = entries.split_first()?;
+    if entry.tag != Tag::Attribute {
         return None;
     }
-    Some(Pairs(Items::new(node.len, rest.get(..node.span())?, frame)))
+    Some(Pairs(Items::new(
+        entry.len,
+        rest.get(..entry.span())?,
+        frame,
+    )))
 }
 
 impl<'a> Iterator for Items<'a> {
@@ -63,15 +67,15 @@ impl<'a> Iterator for Items<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         loop {
-            let (node, rest) = self.nodes.split_first()?;
-            if !node.tag.is_aggregate() {
-                self.nodes = rest;
-                return Some(Value::new(*node, &[], self.frame));
+            let (entry, rest) = self.entries.split_first()?;
+            if !entry.tag.is_aggregate() {
+                self.entries = rest;
+                return Some(Value::new(*entry, &[], self.frame));
             }
-            let (children, rest) = rest.split_at_checked(node.span())?;
-            self.nodes = rest;
-            if node.tag != Tag::Attribute {
-                return Some(Value::new(*node, children, self.frame));
+            let (children, rest) = rest.split_at_checked(entry.span())?;
+            self.entries = rest;
+            if entry.tag != Tag::Attribute {
+                return Some(Value::new(*entry, children, self.frame));
             }
         }
     }
@@ -85,7 +89,7 @@ impl<'a> Iterator for Items<'a> {
 impl ExactSizeIterator for Items<'_> {}
 impl FusedIterator for Items<'_> {}
 
-/// The entries of a map or an attribute, in the order sent.
+/// The pairs of a map or an attribute, in the order sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Pairs<'a>(pub(crate) Items<'a>);
 
@@ -96,7 +100,7 @@ impl<'a> Pairs<'a> {
         self.0
     }
 
-    /// The value of the first entry with this key, which may be a string of any kind. This is a linear search.
+    /// The value of the first pair with this key, which may be a string of any kind. This is a linear search.
     #[must_use]
     pub fn get(mut self, key: impl AsRef<[u8]>) -> Option<Value<'a>> {
         let key = key.as_ref();
@@ -130,12 +134,12 @@ impl ExactSizeIterator for Pairs<'_> {}
 impl FusedIterator for Pairs<'_> {}
 
 impl PartialEq for Items<'_> {
-    /// Compares node by node, without recursion. Parents come first and contain the number of their children, so equal
+    /// Compares entry by entry, without recursion. Parents come first and contain the number of their children, so equal
     /// sequences mean equal trees.
     fn eq(&self, other: &Self) -> bool {
         self.left == other.left
-            && self.nodes.len() == other.nodes.len()
-            && self.nodes.iter().zip(other.nodes).all(|(a, b)| {
+            && self.entries.len() == other.entries.len()
+            && self.entries.iter().zip(other.entries).all(|(a, b)| {
                 a.tag == b.tag
                     && a.len == b.len
                     && match a.tag {

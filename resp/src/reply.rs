@@ -13,8 +13,8 @@ pub struct Reply<'a> {
     /// The reply, and the bytes after it.
     input: &'a [u8],
     len: usize,
-    /// The nodes of the tape. Empty if the reply is a single value, which is in `root`.
-    nodes: &'a [TapeEntry],
+    /// The entries of the tape. Empty if the reply is a single value, which is in `root`.
+    entries: &'a [TapeEntry],
     root: TapeEntry,
 }
 
@@ -23,13 +23,13 @@ impl<'a> Reply<'a> {
     pub(crate) fn new(
         input: &'a [u8],
         len: usize,
-        nodes: &'a [TapeEntry],
+        entries: &'a [TapeEntry],
         root: TapeEntry,
     ) -> Self {
         Self {
             input,
             len,
-            nodes,
+            entries,
             root,
         }
     }
@@ -57,10 +57,10 @@ impl<'a> Reply<'a> {
     )]
     #[must_use]
     pub fn value(&self) -> Value<'a> {
-        if self.nodes.is_empty() {
+        if self.entries.is_empty() {
             Value::new(self.root, &[], self.input)
         } else {
-            root(self.nodes, self.input)
+            root(self.entries, self.input)
         }
     }
 
@@ -74,13 +74,13 @@ impl<'a> Reply<'a> {
     /// The attributes that the server has added to the reply. If there are several in a row, the first one.
     #[must_use]
     pub fn attributes(&self) -> Option<Pairs<'a>> {
-        attributes_of(self.nodes, self.input)
+        attributes_of(self.entries, self.input)
     }
 
-    /// All nodes of the reply, including its attributes, and the bytes to which they refer. There are none if the reply is a
+    /// All entries of the reply, including its attributes, and the bytes to which they refer. There are none if the reply is a
     /// single value.
-    pub(crate) fn nodes(&self) -> (&'a [TapeEntry], &'a [u8]) {
-        (self.nodes, self.input)
+    pub(crate) fn entries(&self) -> (&'a [TapeEntry], &'a [u8]) {
+        (self.entries, self.input)
     }
 
     /// Formats the reply as a struct with this name.
@@ -99,14 +99,14 @@ impl fmt::Debug for Reply<'_> {
     }
 }
 
-/// The value of a tape: its first node that is not an attribute.
+/// The value of a tape: its first entry that is not an attribute.
 #[inline]
-pub(crate) fn root<'a>(mut nodes: &'a [TapeEntry], frame: &'a [u8]) -> Value<'a> {
-    while let Some((node, rest)) = nodes.split_first() {
-        if node.tag != Tag::Attribute {
-            return Value::new(*node, rest, frame);
+pub(crate) fn root<'a>(mut entries: &'a [TapeEntry], frame: &'a [u8]) -> Value<'a> {
+    while let Some((entry, rest)) = entries.split_first() {
+        if entry.tag != Tag::Attribute {
+            return Value::new(*entry, rest, frame);
         }
-        nodes = rest.get(node.span()..).unwrap_or_default();
+        entries = rest.get(entry.span()..).unwrap_or_default();
     }
     Value::Null
 }

@@ -1,9 +1,9 @@
-//! The tape: the flat form of a decoded reply. It has one node of 16 bytes for each value, and parents come before their
+//! The tape: the flat form of a decoded reply. It has one entry of 16 bytes for each value, and parents come before their
 //! children.
 
-/// The type of a node. Types with children come last, so that one comparison finds them.
+/// The type of an entry. Types with children come last, so that one comparison finds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// 32 bits, so that a node has no padding, and is copied in whole words.
+// 32 bits, so that an entry has no padding, and is copied in whole words.
 #[repr(u32)]
 pub(crate) enum Tag {
     Null,
@@ -25,7 +25,7 @@ pub(crate) enum Tag {
 }
 
 impl Tag {
-    /// Whether nodes of this type have children. These are the next `span` nodes.
+    /// Whether entries of this type have children. These are the next `span` entries.
     #[inline]
     pub(crate) const fn is_aggregate(self) -> bool {
         self as u32 >= Self::Array as u32
@@ -44,10 +44,10 @@ impl Tag {
 /// |---|---|---|
 /// | text | length of the text | position of the text in the frame |
 /// | integer, boolean, double | 0 | its bits |
-/// | array or map, complete | number of children | number of all nodes below it |
+/// | array or map, complete | number of children | number of all entries below it |
 /// | array or map, incomplete | number of children | see [`TapeEntry::opened`] |
 ///
-/// The number of nodes below is stored, and not the index of the next sibling. So each part of a tape is a tape too.
+/// The number of entries below is stored, and not the index of the next sibling. So each part of a tape is a tape too.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TapeEntry {
     pub(crate) value: u64,
@@ -55,7 +55,7 @@ pub(crate) struct TapeEntry {
     pub(crate) tag: Tag,
 }
 
-// So a cache line has four nodes, and a tape needs at most 16 bytes for every 3 bytes received.
+// So a cache line has four entries, and a tape needs at most 16 bytes for every 3 bytes received.
 const _: () = assert!(size_of::<TapeEntry>() == 16);
 
 impl TapeEntry {
@@ -80,7 +80,7 @@ impl TapeEntry {
     }
 
     /// An array or map that is still being read. `parent` is the index of the one around it, which waits for `left` more
-    /// children, including this one. So the incomplete nodes also serve as the stack of the scanner.
+    /// children, including this one. So the incomplete entries also serve as the stack of the scanner.
     ///
     /// `u32::MAX` means that there is no parent. No index is that large, because the number of elements is smaller.
     #[inline]
@@ -92,19 +92,19 @@ impl TapeEntry {
         }
     }
 
-    /// The index of the parent. Only for an incomplete node.
+    /// The index of the parent. Only for an incomplete entry.
     #[inline]
     pub(crate) fn parent(&self) -> usize {
         usize::try_from(self.value >> 32).unwrap_or(usize::MAX)
     }
 
-    /// How many children the parent waits for, including this one. Only for an incomplete node.
+    /// How many children the parent waits for, including this one. Only for an incomplete entry.
     #[inline]
     pub(crate) const fn left_in_parent(&self) -> u32 {
         (self.value & 0xffff_ffff) as u32
     }
 
-    /// The number of nodes below this one; 0 for a single value.
+    /// The number of entries below this one; 0 for a single value.
     #[inline]
     pub(crate) fn span(&self) -> usize {
         if self.tag.is_aggregate() {
@@ -114,7 +114,7 @@ impl TapeEntry {
         }
     }
 
-    /// The text of this node. `frame` must be the frame that it was read from.
+    /// The text of this entry. `frame` must be the frame that it was read from.
     #[inline]
     pub(crate) fn text_in<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
         // the range is always valid, because the scanner has seen these bytes

@@ -147,7 +147,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The entries of a map, or of an array of keys and values in turn, as in RESP2.
+    /// The pairs of a map, or of an array of keys and values in turn, as in RESP2.
     #[must_use]
     pub fn as_pairs(&self) -> Option<Pairs<'a>> {
         match *self {
@@ -165,36 +165,36 @@ impl<'a> Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The value of a node. `children` are the nodes below it.
+    /// The value of an entry. `children` are the entries below it.
     #[inline(always)]
     #[expect(
         clippy::inline_always,
         reason = "if the caller matches on the value, inlining avoids building it"
     )]
-    pub(crate) fn new(node: TapeEntry, children: &'a [TapeEntry], frame: &'a [u8]) -> Self {
-        match node.tag {
+    pub(crate) fn new(entry: TapeEntry, children: &'a [TapeEntry], frame: &'a [u8]) -> Self {
+        match entry.tag {
             Tag::Null => Self::Null,
-            Tag::Integer => Self::Integer(node.value.cast_signed()),
-            Tag::Boolean => Self::Boolean(node.value != 0),
-            Tag::Double => Self::Double(f64::from_bits(node.value)),
-            Tag::Simple => Self::Simple(node.text_in(frame)),
-            Tag::Error => Self::Error(node.text_in(frame)),
-            Tag::Bulk => Self::Bulk(node.text_in(frame)),
-            Tag::BulkError => Self::BulkError(node.text_in(frame)),
-            Tag::BigNumber => Self::BigNumber(node.text_in(frame)),
-            Tag::Verbatim => Self::verbatim(node.text_in(frame)),
-            Tag::Array => Self::Array(Items::new(node.len, children, frame)),
-            Tag::Set => Self::Set(Items::new(node.len, children, frame)),
-            Tag::Push => Self::Push(Items::new(node.len, children, frame)),
-            Tag::Map | Tag::Attribute => Self::Map(Pairs(Items::new(node.len, children, frame))),
+            Tag::Integer => Self::Integer(entry.value.cast_signed()),
+            Tag::Boolean => Self::Boolean(entry.value != 0),
+            Tag::Double => Self::Double(f64::from_bits(entry.value)),
+            Tag::Simple => Self::Simple(entry.text_in(frame)),
+            Tag::Error => Self::Error(entry.text_in(frame)),
+            Tag::Bulk => Self::Bulk(entry.text_in(frame)),
+            Tag::BulkError => Self::BulkError(entry.text_in(frame)),
+            Tag::BigNumber => Self::BigNumber(entry.text_in(frame)),
+            Tag::Verbatim => Self::verbatim(entry.text_in(frame)),
+            Tag::Array => Self::Array(Items::new(entry.len, children, frame)),
+            Tag::Set => Self::Set(Items::new(entry.len, children, frame)),
+            Tag::Push => Self::Push(Items::new(entry.len, children, frame)),
+            Tag::Map | Tag::Attribute => Self::Map(Pairs(Items::new(entry.len, children, frame))),
         }
     }
 
-    /// All nodes below this value, parents first, and the bytes to which they refer.
+    /// All entries below this value, parents first, and the bytes to which they refer.
     pub(crate) fn below(&self) -> (&'a [TapeEntry], &'a [u8]) {
         match self {
-            Self::Array(items) | Self::Push(items) | Self::Set(items) => items.nodes(),
-            Self::Map(pairs) => pairs.items().nodes(),
+            Self::Array(items) | Self::Push(items) | Self::Set(items) => items.entries(),
+            Self::Map(pairs) => pairs.items().entries(),
             Self::BigNumber(_)
             | Self::Boolean(_)
             | Self::Bulk(_)

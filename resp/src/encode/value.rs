@@ -28,9 +28,9 @@ use crate::value::Value;
 /// assert_eq!(&out[..], sent);
 /// ```
 pub fn reply(out: &mut BytesMut, reply: Reply<'_>, protocol: Protocol) {
-    match reply.nodes() {
+    match reply.entries() {
         ([], _) => head(out, reply.value(), protocol),
-        (nodes, frame) => tape(out, nodes, frame, protocol),
+        (entries, frame) => tape(out, entries, frame, protocol),
     }
 }
 
@@ -48,24 +48,24 @@ pub fn reply(out: &mut BytesMut, reply: Reply<'_>, protocol: Protocol) {
 /// ```
 pub fn value(out: &mut BytesMut, value: Value<'_>, protocol: Protocol) {
     head(out, value, protocol);
-    let (nodes, frame) = value.below();
-    tape(out, nodes, frame, protocol);
+    let (entries, frame) = value.below();
+    tape(out, entries, frame, protocol);
 }
 
 /// On the tape, parents come before their children, as in the encoded form. So this needs no recursion.
-fn tape(out: &mut BytesMut, mut nodes: &[TapeEntry], frame: &[u8], protocol: Protocol) {
-    while let Some((node, rest)) = nodes.split_first() {
-        let (children, behind) = rest.split_at(node.span().min(rest.len()));
-        nodes = rest;
-        match (node.tag, protocol) {
-            (Tag::Attribute, Protocol::Resp2) => nodes = behind,
-            (Tag::Attribute, Protocol::Resp3) => attribute(out, entries(node.len)),
-            _ => head(out, Value::new(*node, children, frame), protocol),
+fn tape(out: &mut BytesMut, mut entries: &[TapeEntry], frame: &[u8], protocol: Protocol) {
+    while let Some((entry, rest)) = entries.split_first() {
+        let (children, behind) = rest.split_at(entry.span().min(rest.len()));
+        entries = rest;
+        match (entry.tag, protocol) {
+            (Tag::Attribute, Protocol::Resp2) => entries = behind,
+            (Tag::Attribute, Protocol::Resp3) => attribute(out, pairs(entry.len)),
+            _ => head(out, Value::new(*entry, children, frame), protocol),
         }
     }
 }
 
-fn entries(children: u32) -> usize {
+fn pairs(children: u32) -> usize {
     usize::try_from(children / 2).unwrap_or(usize::MAX)
 }
 

@@ -230,7 +230,7 @@ impl Scanner {
         self.at = 0;
     }
 
-    /// The nodes of the last frame.
+    /// The entries of the last frame.
     pub(crate) fn tape(&self) -> &[TapeEntry] {
         self.nest.room.get(..self.nest.len).unwrap_or_default()
     }

@@ -9,7 +9,7 @@ use crate::tape::{Tag, TapeEntry};
 /// A tape that may have incomplete arrays and maps.
 #[derive(Debug)]
 pub(super) struct Nest {
-    /// The tape, and unused nodes after it. So a loop can keep the length in a register.
+    /// The tape, and unused entries after it. So a loop can keep the length in a register.
     pub(super) room: Vec<TapeEntry>,
     /// The length of the tape.
     pub(super) len: usize,
@@ -20,7 +20,7 @@ pub(super) struct Nest {
 /// The innermost incomplete array or map. It is separate from the tape, so that a loop can keep it in registers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Level {
-    /// The index of its node. If everything is complete, an index that no tape has.
+    /// The index of its entry. If everything is complete, an index that no tape has.
     open: usize,
     /// How many children it waits for. If there is none, 1 for the value of the frame itself.
     left: u32,
@@ -29,9 +29,9 @@ pub(super) struct Level {
 }
 
 /// The capacity that a tape keeps between frames (2 MiB). Anything beyond that is freed after a huge reply.
-const WARM_NODES: usize = 1 << 17;
+const WARM_ENTRIES: usize = 1 << 17;
 
-const FIRST_NODES: usize = 16;
+const FIRST_ENTRIES: usize = 16;
 
 impl Nest {
     pub(super) const fn new() -> Self {
@@ -47,8 +47,8 @@ impl Nest {
     #[inline]
     pub(super) fn clear(&mut self) {
         self.len = 0;
-        if !(FIRST_NODES..=WARM_NODES).contains(&self.room.len()) {
-            self.make_room(self.room.len().clamp(FIRST_NODES, WARM_NODES));
+        if !(FIRST_ENTRIES..=WARM_ENTRIES).contains(&self.room.len()) {
+            self.make_room(self.room.len().clamp(FIRST_ENTRIES, WARM_ENTRIES));
         }
         self.level = Level::OUTSIDE;
         self.elements = 0;
@@ -56,28 +56,28 @@ impl Nest {
 
     /// Adds a value without children. Returns true if that completes the frame.
     #[inline]
-    pub(super) fn add(&mut self, node: TapeEntry) -> bool {
-        self.push(node);
+    pub(super) fn add(&mut self, entry: TapeEntry) -> bool {
+        self.push(entry);
         self.level.fill(&mut self.room, self.len)
     }
 
-    /// Appends a node. [`clear`](Self::clear) has made room for the first one.
-    fn push(&mut self, node: TapeEntry) {
+    /// Appends an entry. [`clear`](Self::clear) has made room for the first one.
+    fn push(&mut self, entry: TapeEntry) {
         if self.len == self.room.len() {
             self.make_room(self.len * 2);
         }
         if let Some(place) = self.room.get_mut(self.len) {
-            *place = node;
+            *place = entry;
             self.len += 1;
         }
     }
 
     #[cold]
-    fn make_room(&mut self, nodes: usize) {
+    fn make_room(&mut self, entries: usize) {
         self.room
-            .reserve_exact(nodes.saturating_sub(self.room.len()));
-        self.room.resize(nodes, TapeEntry::NULL);
-        self.room.shrink_to(nodes);
+            .reserve_exact(entries.saturating_sub(self.room.len()));
+        self.room.resize(entries, TapeEntry::NULL);
+        self.room.shrink_to(entries);
     }
 
     /// Adds an array or map with this many children. Returns true if it is empty and completes the frame.
@@ -98,16 +98,16 @@ impl Nest {
         }
         let children = u32::try_from(children).map_err(|_| ErrorKind::ElementLimit)?;
         if children > 0 {
-            let node = self.level.open(self.len, tag, children);
-            self.push(node);
+            let entry = self.level.open(self.len, tag, children);
+            self.push(entry);
             return Ok(false);
         }
-        let node = TapeEntry::scalar(tag, 0);
+        let entry = TapeEntry::scalar(tag, 0);
         if tag == Tag::Attribute {
-            self.push(node);
+            self.push(entry);
             return Ok(false);
         }
-        Ok(self.add(node))
+        Ok(self.add(entry))
     }
 }
 
@@ -119,19 +119,19 @@ impl Level {
         depth: 0,
     };
 
-    /// Starts an array or map with at least one child. The caller stores the node at the index `at`.
+    /// Starts an array or map with at least one child. The caller stores the entry at the index `at`.
     #[inline]
     pub(super) fn open(&mut self, at: usize, tag: Tag, children: u32) -> TapeEntry {
-        let node = TapeEntry::opened(tag, children, self.open, self.left);
+        let entry = TapeEntry::opened(tag, children, self.open, self.left);
         *self = Self {
             open: at,
             left: children,
             depth: self.depth + 1,
         };
-        node
+        entry
     }
 
-    /// Counts a value that is now complete; the tape has `len` nodes. This may complete the array or map around it, and
+    /// Counts a value that is now complete; the tape has `len` entries. This may complete the array or map around it, and
     /// those around that. Returns true if the frame is complete.
     #[inline]
     pub(super) fn fill(&mut self, tape: &mut [TapeEntry], len: usize) -> bool {
@@ -141,16 +141,16 @@ impl Level {
                 return false;
             }
             let below = len.wrapping_sub(self.open).wrapping_sub(1);
-            let Some(node) = tape.get_mut(self.open) else {
+            let Some(entry) = tape.get_mut(self.open) else {
                 return true;
             };
             *self = Self {
-                open: node.parent(),
-                left: node.left_in_parent(),
+                open: entry.parent(),
+                left: entry.left_in_parent(),
                 depth: self.depth - 1,
             };
-            node.value = below as u64;
-            if node.tag == Tag::Attribute {
+            entry.value = below as u64;
+            if entry.tag == Tag::Attribute {
                 // an attribute does not count as a child, because the value that it annotates follows
                 return false;
             }

@@ -153,7 +153,7 @@ impl Scanner {
         let Ok(len) = u32::try_from(content.len()) else {
             return Step::Fail(ErrorKind::LineLimit, self.at);
         };
-        let node = if tag == Tag::Double {
+        let entry = if tag == Tag::Double {
             self.examine(content.len());
             match line::double(content) {
                 Some(value) => TapeEntry::scalar(tag, value.to_bits()),
@@ -164,12 +164,12 @@ impl Scanner {
         } else {
             TapeEntry::text(tag, start, len)
         };
-        self.add(node, cr + 2)
+        self.add(entry, cr + 2)
     }
 
     /// Adds a complete value. `behind` is the position after it.
-    fn add(&mut self, node: TapeEntry, behind: usize) -> Step<bool> {
-        let whole = self.nest.add(node);
+    fn add(&mut self, entry: TapeEntry, behind: usize) -> Step<bool> {
+        let whole = self.nest.add(entry);
         self.step_over(Ok(whole), behind)
     }
 

@@ -23,7 +23,7 @@ const FALSE: u32 = u32::from_le_bytes(*b"#f\r\n");
 /// A value without children, and its length from the type byte to the CR LF.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usual {
-    pub(crate) node: TapeEntry,
+    pub(crate) entry: TapeEntry,
     pub(crate) len: usize,
 }
 
@@ -31,8 +31,8 @@ impl Usual {
     /// How many of these bytes were not examined, because they are text.
     #[inline]
     pub(super) fn unseen(&self) -> usize {
-        if self.node.tag == Tag::Bulk {
-            self.node.len as usize
+        if self.entry.tag == Tag::Bulk {
+            self.entry.len as usize
         } else {
             0
         }
@@ -106,7 +106,7 @@ impl Scanner {
             let Some(value) = value else {
                 break false;
             };
-            *place = value.node;
+            *place = value.entry;
             len += 1;
             at += value.len;
             if level.fill(tape, len) {
@@ -144,7 +144,7 @@ pub(super) fn tiny(head: u64) -> Option<Usual> {
     let value = select_unpredictable(is_integer, digit, u64::from(is_ok | is_null));
     let tag = select_unpredictable(is_integer, Tag::Integer, Tag::Null);
     Some(Usual {
-        node: TapeEntry {
+        entry: TapeEntry {
             value,
             len: u32::from(is_ok) * 2,
             tag: select_unpredictable(is_ok, Tag::Simple, tag),
@@ -188,7 +188,7 @@ pub(super) fn bulk(head: u64, input: &[u8], at: usize) -> Option<Usual> {
     let Some((text, header)) = header(head) else {
         return (head & 0xff_ffff_ff00 == u64::from_le_bytes(*b"\0-1\r\n\0\0\0")).then_some(
             Usual {
-                node: TapeEntry::NULL,
+                entry: TapeEntry::NULL,
                 len: 5,
             },
         );
@@ -198,7 +198,7 @@ pub(super) fn bulk(head: u64, input: &[u8], at: usize) -> Option<Usual> {
         return None;
     }
     Some(Usual {
-        node: TapeEntry::text(Tag::Bulk, at + header, text),
+        entry: TapeEntry::text(Tag::Bulk, at + header, text),
         len: len + 2,
     })
 }
@@ -206,7 +206,7 @@ pub(super) fn bulk(head: u64, input: &[u8], at: usize) -> Option<Usual> {
 #[inline(always)]
 pub(super) fn null(head: u64) -> Option<Usual> {
     (head & 0xff_ffff == u64::from_le_bytes(*b"_\r\n\0\0\0\0\0")).then_some(Usual {
-        node: TapeEntry::NULL,
+        entry: TapeEntry::NULL,
         len: 3,
     })
 }
@@ -219,7 +219,7 @@ pub(super) fn boolean(head: u64) -> Option<Usual> {
         _ => return None,
     };
     Some(Usual {
-        node: TapeEntry::scalar(Tag::Boolean, truth),
+        entry: TapeEntry::scalar(Tag::Boolean, truth),
         len: 4,
     })
 }
@@ -237,7 +237,7 @@ pub(super) fn line(tag: Tag, head: u64, input: &[u8], at: usize) -> Option<Usual
         return None;
     }
     Some(Usual {
-        node: TapeEntry::text(tag, at + 1, end - 1),
+        entry: TapeEntry::text(tag, at + 1, end - 1),
         len: len + 2,
     })
 }
@@ -273,7 +273,7 @@ pub(super) fn integer(head: u64, input: &[u8], at: usize) -> Option<Usual> {
         return None;
     }
     Some(Usual {
-        node: TapeEntry::scalar(Tag::Integer, word::decimal(digits, count)),
+        entry: TapeEntry::scalar(Tag::Integer, word::decimal(digits, count)),
         len: count as usize + 3,
     })
 }
@@ -308,7 +308,7 @@ fn longer_integer(input: &[u8], at: usize) -> Option<Usual> {
         magnitude
     };
     Some(Usual {
-        node: TapeEntry::scalar(Tag::Integer, value),
+        entry: TapeEntry::scalar(Tag::Integer, value),
         len: end + 2 - at,
     })
 }
@@ -356,7 +356,7 @@ pub(super) fn double(head: u64) -> Option<Usual> {
     let mantissa = word::decimal(text, count).cast_signed() as f64;
     let value = mantissa / power_of_ten(places).cast_signed() as f64;
     Some(Usual {
-        node: TapeEntry::scalar(Tag::Double, value.to_bits()),
+        entry: TapeEntry::scalar(Tag::Double, value.to_bits()),
         len: (count + point) as usize + 3,
     })
 }

@@ -11,8 +11,8 @@ type Taken = Option<(Tag, u64, u32, usize)>;
 
 fn said(usual: Option<Usual>) -> Taken {
     usual.map(|usual| {
-        let node = usual.node;
-        (node.tag, node.value, node.len, usual.len)
+        let entry = usual.entry;
+        (entry.tag, entry.value, entry.len, usual.len)
     })
 }
 
