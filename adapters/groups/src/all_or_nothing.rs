@@ -203,7 +203,7 @@ impl AllOrNothing {
                 }
             }
             OverallState::Pausing { part, .. } if self.is_late() => {
-                self.end(NextStep::Failed { part })
+                self.end(NextStep::Failed { part });
             }
             OverallState::Pausing { part, .. } => self.wait_for(part),
             OverallState::Over | OverallState::Waiting { .. } => {}
