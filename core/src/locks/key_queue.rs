@@ -2,7 +2,7 @@
 //! behind it, in the order of their requests.
 //!
 //! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its
-//! queue when a second lock wants it, or when a lock subscribes to its releases.
+//! queue when a second lock wants it, when a lock subscribes to its releases, or when another key has the same checksum.
 //!
 //! A lock of several keys does not wait in these queues. Otherwise, two such locks could each be at the front of one queue and
 //! wait for the other. It holds nothing while it waits.
@@ -47,7 +47,7 @@ pub(super) struct KeyQueues {
     /// The timer of a queue ends its subscription when no lock needs it any more.
     pub(super) queues: Slab<KeyQueue>,
     pub(super) by_key: BTreeMap<Bytes, Id>,
-    /// The number of locks that had to wait so far.
+    /// The number of locks that have joined a queue so far.
     order: u64,
     /// The number of queues with a subscription.
     pub(super) subscribed: usize,

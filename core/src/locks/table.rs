@@ -14,10 +14,10 @@ use crate::util::slab::{Id, Slab};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Table {
     pub(super) entries: Slab<TableEntry>,
-    /// Apart from the entries, because an acquisition is twice as large as a lease, and most of them end soon.
+    /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
-    /// Locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so that a lock
-    /// allocates nothing.
+    /// Locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so that
+    /// later locks reuse their memory.
     alone: BTreeMap<u8, Vec<(u8, Id)>>,
 }
 
@@ -65,7 +65,8 @@ impl Table {
         }
     }
 
-    /// Adds a lock. Also returns whether it is alone: its key has no queue, and no key with the same checksum is alone.
+    /// Adds a lock. Also returns whether it can do without a key queue: it has one key, this key has no queue, and the checksum
+    /// of the key is not in use.
     pub(super) fn insert(
         &mut self,
         request: AcquireRequest,

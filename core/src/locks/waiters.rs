@@ -1,4 +1,4 @@
-//! Decides when a lock may ask the nodes if other locks of this client want the same key.
+//! Lets the locks of one client take turns on a key.
 
 use super::Locks;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
@@ -57,8 +57,8 @@ impl Locks {
         }
     }
 
-    /// The front of a queue is free: lets the next lock ask the nodes, at once or `at` this time. With a time, the timer of the
-    /// lock starts the round, so that many failing locks do not recurse.
+    /// The front of a queue is free: lets the next lock ask the nodes. If `at` is set, the timer of the lock starts the round
+    /// at that time, so that many failing locks do not recurse.
     pub(super) fn call_next(&mut self, free: Id, at: Option<Instant>) {
         let Some(queue) = self.queues.get_mut(free) else {
             return;
