@@ -329,15 +329,20 @@ impl Acquisition {
         let to = cx.nodes.without_script(cx.now, asked, claim.token);
         round.plain = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
-        let requests = [
-            (unread, Request::Clock),
-            (to, Request::Set(claim)),
-            (to, Request::Count(claim)),
-        ];
-        let is_fenced = usize::from(claim.token.is_some());
-        for (to, request) in requests.into_iter().take(2 + is_fenced) {
-            let keys = self.request.keys.clone();
-            cx.send(Command::new((self.id, self.attempt), to, keys, request));
+        let command = |to, request| {
+            Command::new(
+                (self.id, self.attempt),
+                to,
+                self.request.keys.clone(),
+                request,
+            )
+        };
+        if !unread.is_empty() {
+            cx.send(command(unread, Request::Clock));
+        }
+        cx.send(command(to, Request::Set(claim)));
+        if claim.token.is_some() {
+            cx.send(command(to, Request::Count(claim)));
         }
         to
     }

@@ -406,10 +406,13 @@ impl PendingRelease {
     /// When the release has to act if no answer comes: to report, to repeat, or to give up. Only a repeat can be overdue.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let report_by = self.report_to.map_or(Instant::NEVER, |to| to.report_by);
-        let retry_at = Some(self.retry_at).filter(|_| !self.retrying.is_empty());
-        let later = [report_by, self.keys_end + PATIENCE].into_iter();
-        let later = later.filter(|at| *at > now).chain(retry_at);
-        later.min().unwrap_or(Instant::NEVER)
+        let unless_past = |at| if at > now { at } else { Instant::NEVER };
+        let next = unless_past(report_by).min(unless_past(self.keys_end + PATIENCE));
+        if self.retrying.is_empty() {
+            next
+        } else {
+            next.min(self.retry_at)
+        }
     }
 }
 

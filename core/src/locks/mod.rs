@@ -487,8 +487,9 @@ impl Locks {
     /// has caught up. Until then, no lease counts.
     pub(crate) fn advance(&mut self, now: Instant) -> Instant {
         let latest = self.cx.now;
-        self.cx.now = latest.max(now);
-        if now + CLOCK_TOLERANCE < latest && self.cx.clock_went_back != Some(latest) {
+        if now >= latest {
+            self.cx.now = now;
+        } else if now + CLOCK_TOLERANCE < latest && self.cx.clock_went_back != Some(latest) {
             self.cx.clock_went_back = Some(latest);
             for id in self.table.entries.ids() {
                 self.holding(id, |lease, cx| lease.lose(cx, LostCause::ClockWentBack));

@@ -92,11 +92,15 @@ impl Timers {
             place = parent;
         }
         loop {
-            let children = [2 * place + 1, 2 * place + 2].into_iter();
-            let children = children.filter_map(|child| Some((*self.heap.get(child)?, child)));
-            let Some((below, child)) = children.min().filter(|(below, _)| *below < entry) else {
-                break;
+            let left = 2 * place + 1;
+            let (child, below) = match self.heap.get(left..) {
+                Some([first, second, ..]) if second < first => (left + 1, *second),
+                Some([first, ..]) => (left, *first),
+                _ => break,
             };
+            if entry < below {
+                break;
+            }
             self.put(place, below);
             place = child;
         }

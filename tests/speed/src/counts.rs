@@ -28,9 +28,9 @@ const PAIRS: [usize; 2] = [640, 1_920];
 
 /// What a pair may take in the client: nodes, tasks, instructions, allocations.
 const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
-    (1, 64, 23_500.0, 2.3),
-    (5, 64, 36_500.0, 2.3),
-    (5, 1, 98_000.0, 2.3),
+    (1, 64, 21_500.0, 2.1),
+    (5, 64, 34_500.0, 2.1),
+    (5, 1, 98_000.0, 2.1),
 ];
 
 /// Instructions that a pair may take on a node.
