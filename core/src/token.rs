@@ -56,7 +56,7 @@ pub enum Fencing {
     On,
 }
 
-/// Added to the servers' time, of which we only know a lower bound. It is too low by as long as a reply takes to arrive.
+/// Added to the servers' time, of which we only know a lower bound. Its error is the travel time of a reply.
 const MARGIN_US: u64 = 2_000;
 
 impl Fencing {

@@ -31,7 +31,7 @@ pub(crate) struct Command {
     bytes: Vec<u8>,
     /// Lines of the answer.
     pub(crate) lines: usize,
-    /// Times in the command, in microseconds: where each one stands, and how far it is ahead of the clock.
+    /// Times in the command, in microseconds: the position of each one, and how far it is ahead of the clock.
     pub(crate) times: Vec<(usize, i64)>,
 }
 
@@ -67,7 +67,7 @@ impl Commands {
                 // a server under valgrind takes its time
                 let ready = client.ready(Duration::from_mins(1)).await;
                 ready.expect("nodes that vote");
-                // the second time, all is known that is asked once
+                // the second pair has no commands that are sent only once
                 for _ in 0..2 {
                     recorder.take();
                     let guard = client.lock(KEY).acquire().await.expect("a lock");
@@ -102,7 +102,7 @@ impl Command {
         }
     }
 
-    /// The same with the key of another task.
+    /// The command with the key of another task.
     pub(crate) fn of_task(&self, task: usize) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         let key = format!("raw:{task:05}");
@@ -128,10 +128,10 @@ pub(crate) fn micros() -> i64 {
     i64::try_from(micros).expect("a clock before the year 294441")
 }
 
-/// Stands between a client and a node, and keeps what both say.
+/// A proxy that records the bytes between a client and a node.
 struct Recorder {
     url: String,
-    /// What the client and the node have said.
+    /// The bytes of the client, and those of the node.
     said: Arc<Mutex<[Vec<u8>; 2]>>,
 }
 
@@ -153,7 +153,7 @@ impl Recorder {
         Self { url, said }
     }
 
-    /// What was said since the last call.
+    /// The bytes since the last call.
     fn take(&self) -> Command {
         let [command, answer] = mem::take(&mut *self.said.lock().expect("what was said"));
         Command::new(command, &answer)

@@ -114,7 +114,7 @@ fn collected(said: &str) -> f64 {
     figure.expect("a figure of valgrind")
 }
 
-/// What this program does under valgrind: so many pairs, on nodes in memory. Prints how often it has allocated.
+/// Acquires and releases locks on nodes in memory, for valgrind. Prints how often it has allocated.
 pub(crate) fn run(nodes: usize, tasks: usize, pairs: usize) {
     let work = async {
         let nodes = InMemory::new(nodes);

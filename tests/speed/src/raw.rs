@@ -38,7 +38,7 @@ pub(crate) fn run(nodes: &[Server], commands: &Commands, tasks: usize, span: Dur
     })
 }
 
-/// So many pairs of 64 tasks on one node.
+/// Sends this many pairs for 64 tasks to one node.
 pub(crate) fn exactly(node: &Server, commands: &Commands, pairs: usize) {
     Lane::open(node, commands, 64).run(|answered| answered >= 2 * pairs);
 }
@@ -100,7 +100,7 @@ impl Lane {
         }
     }
 
-    /// Returns how many commands were answered when it was over, which is asked with the number of answers.
+    /// Sends commands until `is_over` accepts the number of answers, and returns that number.
     fn run(&mut self, is_over: impl Fn(usize) -> bool) -> usize {
         let cycle = self.ends.len();
         let (mut sent, mut answered, mut lines) = (0, 0, 0);
@@ -117,7 +117,7 @@ impl Lane {
         answered
     }
 
-    /// Removes all keys, once the node has done what was sent.
+    /// Removes all keys, after the node has executed all commands.
     fn leave(&mut self) {
         let flush = self.stream.write_all(b"*1\r\n$8\r\nFLUSHALL\r\n");
         flush.expect("flushing a node");

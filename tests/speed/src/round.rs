@@ -15,7 +15,7 @@ pub(crate) struct Round {
     pub(crate) rate: f64,
     /// Seconds of processor time that a pair takes in this process.
     pub(crate) client: f64,
-    /// The same in all servers together.
+    /// Seconds of processor time that a pair takes in all servers together.
     pub(crate) servers: f64,
 }
 

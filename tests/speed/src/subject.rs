@@ -1,4 +1,4 @@
-//! Who takes locks, and where its tasks run.
+//! The libraries that are measured, and their runtimes.
 
 use core::future::Future;
 use core::time::Duration;
