@@ -85,7 +85,7 @@ fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
     };
     let answer = || {
         hear(&mut listener);
-        ask(&mut waiter, &["SET", "wake", "owner", "PX", "1000"])
+        ask(&mut waiter, &["SET", "raw wake", "owner", "PX", "1000"])
     };
     take_turns(span, publish, answer)
 }
