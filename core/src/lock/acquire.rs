@@ -812,7 +812,10 @@ impl Acquisition {
         let held_on = round.held_on();
         let mut at = cx.now + self.pause(cx, held_on, reason);
         let our_turn = self.waiter().is_some() && !round.freed.is_empty();
-        if our_turn {
+        if our_turn && self.could_win_without(cx, held_on) {
+            // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
+            at = cx.now;
+        } else if our_turn {
             at = at.min(soon(cx));
         }
         self.state = State::BackingOff(RetryPlan {

@@ -167,6 +167,27 @@ fn only_the_named_waiter_asks() {
     );
 }
 
+/// The release reaches two nodes after our acquire, and the fifth node is frozen.
+#[test]
+fn a_waiter_that_was_named_during_its_round_does_not_pause() {
+    let (mut world, _, turn) = waiting(5);
+    for index in 0..3 {
+        tell(&mut world, index, &turn.text());
+    }
+    world.set.handle_timeout(world.now);
+    let command = world.command(Operation::Acquire);
+    for index in 0..2 {
+        world.answer(index, &command, Said::Done);
+    }
+    for index in 2..4 {
+        world.answer(index, &command, held(LEFT));
+        tell(&mut world, index, &turn.text());
+    }
+    world.run_to(1);
+    world.command(Operation::Release);
+    world.command(Operation::Acquire);
+}
+
 #[test]
 fn a_node_that_names_no_waiter_wakes_all() {
     let (mut world, _, turn) = waiting(3);
