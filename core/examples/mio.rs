@@ -22,7 +22,7 @@ use counter::{Failure, Order, Work};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorlock_clock::Clock;
-use quorlock_core::{Client, Conn, Event, Output};
+use quorlock_core::{Conn, CoreClient, Event, Output};
 
 /// Another thread has orders. All other tokens are connections.
 const ORDERS: Token = Token(usize::MAX);
@@ -33,7 +33,7 @@ fn main() -> Result<(), Failure> {
     let (work, clock) = (Work::from_arguments()?, Clock::new());
     let (nodes, client) = (
         work.nodes.clone(),
-        Client::new(work.config()?, clock.now())?,
+        CoreClient::new(work.config()?, clock.now())?,
     );
     let poll = Poll::new()?;
     let waker = Waker::new(poll.registry(), ORDERS)?;
@@ -49,7 +49,7 @@ fn main() -> Result<(), Failure> {
 
 /// Moves bytes between the client and its sockets, and sleeps until there is something to do.
 fn drive(
-    mut client: Client,
+    mut client: CoreClient,
     clock: Clock,
     mut poll: Poll,
     nodes: &[String],

@@ -20,7 +20,7 @@ use std::thread;
 
 use counter::{Failure, Order, Work};
 use quorlock_clock::Clock;
-use quorlock_core::{Client, Conn, Event, Output};
+use quorlock_core::{Conn, CoreClient, Event, Output};
 
 /// What other threads tell the loop.
 enum News {
@@ -52,7 +52,7 @@ fn main() -> Result<(), Failure> {
     let (work, clock) = (Work::from_arguments()?, Clock::new());
     let (nodes, client) = (
         work.nodes.clone(),
-        Client::new(work.config()?, clock.now())?,
+        CoreClient::new(work.config()?, clock.now())?,
     );
     let ((news, inbox), (told, events)) = (channel(), channel());
     let orders = news.clone();
@@ -67,7 +67,7 @@ fn main() -> Result<(), Failure> {
 
 /// Moves bytes between the client and its connections, and sleeps until there is something to do.
 fn drive(
-    mut client: Client,
+    mut client: CoreClient,
     clock: Clock,
     nodes: &[String],
     (news, inbox): (&Sender<News>, &Receiver<News>),

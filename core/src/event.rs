@@ -14,7 +14,7 @@ use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::reply::{CommandError, StoredLock};
 
-/// The name of a lock, from [`acquire`](crate::Client::acquire) to its last event. No other lock ever gets the same name.
+/// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. No other lock ever gets the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LockId(pub(crate) Id);
 
@@ -41,16 +41,16 @@ pub enum Event {
     Acquired(Acquired),
     /// The lock was not acquired, and nothing is held.
     AcquireFailed(AcquireFailed),
-    /// The client is closed, as [`close`](crate::Client::close) has requested.
+    /// The client is closed, as [`close`](crate::CoreClient::close) has requested.
     Closed(Closed),
     /// A renewal did not get enough votes. The lock is held until [`Lost`](Self::Lost).
     ExtendFailed(ExtendFailed),
     /// The lease was renewed.
     Extended(Extended),
-    /// The answers to [`inspect`](crate::Client::inspect): who holds a lock.
+    /// The answers to [`inspect`](crate::CoreClient::inspect): who holds a lock.
     Inspected(Inspected),
     /// The lock is no longer held, although it was not released.
-    Lost(Lost),
+    Lost(LeaseLost),
     /// A node has started or stopped voting, or the reason why it does not vote has changed.
     Node(NodeChange),
     /// A lock was released.
@@ -144,7 +144,7 @@ pub struct ExtendFailed {
 
 /// See [`Event::Lost`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Lost {
+pub struct LeaseLost {
     /// The lock. This name is valid until you release the lock.
     pub lock: LockId,
     /// The value from the request.
@@ -152,12 +152,12 @@ pub struct Lost {
     /// The end of validity.
     pub valid_until: Instant,
     /// Why it was lost.
-    pub cause: LostCause,
+    pub cause: LeaseLostCause,
 }
 
 /// Why a lock was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum LostCause {
+pub enum LeaseLostCause {
     /// The caller's clock went back, so the client can't know how long the lease lasts. See [`Instant`].
     ClockWentBack,
     /// The validity has ended, or will end within [`Timing::lost_notice`](crate::Timing::lost_notice).
@@ -178,23 +178,33 @@ pub struct Released {
     /// The value from the request.
     pub user_data: u64,
     /// What the answers mean together.
-    pub verdict: Verdict,
+    pub verdict: Verdict<Instant>,
     /// The answer of each node.
     pub report: ReleaseReport,
 }
 
-/// What the answers to a release mean.
+/// What the answers to a release mean. `T` is a point in time: the [`Instant`] of the core, or that of an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Verdict<T> {
     /// The lock was lost before this release. Another client may have got it before your work under the lock ended.
     ExpiredEarlier,
     /// A quorum of nodes may still have our key. The release goes on in the background.
     Unverified {
         /// When the last lease ends on all nodes.
-        until: Instant,
+        until: T,
     },
     /// No quorum of nodes has our key any more.
     Verified,
+}
+
+impl<T> fmt::Display for Verdict<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ExpiredEarlier => "lost before it was released",
+            Self::Unverified { .. } => "release not verified yet",
+            Self::Verified => "released",
+        })
+    }
 }
 
 /// What each node answered to a release.

@@ -74,7 +74,7 @@ impl Owner {
     /// The length of the text in bytes.
     pub const LEN: usize = 49;
 
-    /// The owner that marks a finished job; see [`Client::finish`](crate::Client::finish).
+    /// The owner that marks a finished job; see [`CoreClient::finish`](crate::CoreClient::finish).
     pub const DONE: Self = Self::new(ClientId(*b"quorlock: done. "), 0);
 
     /// The owner of a client's round with this number.

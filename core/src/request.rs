@@ -27,13 +27,13 @@ pub struct AcquireRequest {
     pub auto_extend: bool,
     /// A value that every event of the lock repeats.
     pub user_data: u64,
-    /// Takes the lock over from this owner, and from no other; see [`Client::detach`](crate::Client::detach).
+    /// Takes the lock over from this owner, and from no other; see [`CoreClient::detach`](crate::CoreClient::detach).
     pub adopts: Option<Detached>,
     /// The order in which waiters get the lock; `None` for that of the [`Config`]. All clients must use the same order for a key.
     pub fairness: Option<Fairness>,
 }
 
-/// A lock that its client has [detached](crate::Client::detach). The values are those of [`Acquired`](crate::event::Acquired).
+/// A lock that its client has [detached](crate::CoreClient::detach). The values are those of [`Acquired`](crate::event::Acquired).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Detached {
     /// The value that the nodes store under the key.
@@ -198,7 +198,7 @@ pub enum RequestError {
         max: usize,
     },
     /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows.
-    /// [`inspect`](crate::Client::inspect) also returns this if too many questions are open.
+    /// [`inspect`](crate::CoreClient::inspect) also returns this if too many questions are open.
     #[error(
         "this client has reached its limit of {limit} locks: release some, or raise `limits.locks`"
     )]
@@ -224,7 +224,7 @@ pub struct UnknownLock;
 
 /// Why a renewal can't start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ExtendError {
+pub enum ExtendRequestError {
     /// No lease can have this length.
     #[error(transparent)]
     Ttl(#[from] TtlError),

@@ -15,7 +15,7 @@
 use alloc::boxed::Box;
 use bytes::{Buf, BytesMut};
 
-use quorlock_resp::{DecodeError, Decoder, Limits, Value, encode};
+use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Value, encode};
 
 use crate::cluster::endpoint::Endpoint;
 use crate::config::Credentials;
@@ -25,7 +25,7 @@ use crate::wire::server_error::ServerError;
 const SWITCHES: &[u8] = b"+switch-master";
 
 /// The answers of a sentinel have only a few lines.
-const LIMITS: Limits = Limits {
+const LIMITS: DecodeLimits = DecodeLimits {
     depth: 2,
     elements: 64,
     bulk: 4_096,

@@ -2,7 +2,7 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use quorlock_resp::{Command, CommandDecoder, DecodeError, Decoder, Frame, Limits};
+use quorlock_resp::{CommandDecoder, CommandFrame, DecodeError, DecodeLimits, Decoder, Frame};
 
 use crate::decode::{limits, read};
 
@@ -52,7 +52,7 @@ fn cut(mut stream: &[u8], lengths: [u8; 4]) -> Vec<&[u8]> {
 }
 
 /// Reads borrowed replies from the pieces up to the first error, and compares them with these frames.
-fn borrow(limits: Limits, stream: &[u8], pieces: &[&[u8]], frames: &[Frame]) {
+fn borrow(limits: DecodeLimits, stream: &[u8], pieces: &[&[u8]], frames: &[Frame]) {
     let mut decoder = Decoder::new(limits);
     let mut frames = frames.iter();
     let (mut start, mut end) = (0, 0);
@@ -70,9 +70,9 @@ fn borrow(limits: Limits, stream: &[u8], pieces: &[&[u8]], frames: &[Frame]) {
 
 /// Reads commands from the pieces, as a server does.
 fn commands<'a>(
-    limits: Limits,
+    limits: DecodeLimits,
     pieces: impl IntoIterator<Item = &'a [u8]>,
-) -> (Vec<Command>, Option<DecodeError>) {
+) -> (Vec<CommandFrame>, Option<DecodeError>) {
     let mut decoder = CommandDecoder::new(limits);
     let mut input = BytesMut::new();
     let mut commands = Vec::new();

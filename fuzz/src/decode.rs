@@ -2,7 +2,7 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use quorlock_resp::{DecodeError, Decoder, Frame, Limits, Protocol, encode};
+use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, Protocol, encode};
 
 /// Reads the whole stream. Checks that
 /// - borrowed and owned replies are the same;
@@ -65,7 +65,10 @@ pub(crate) struct Outcome {
 }
 
 /// Reads owned frames from a stream in pieces.
-pub(crate) fn read<'a>(limits: Limits, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
+pub(crate) fn read<'a>(
+    limits: DecodeLimits,
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+) -> Outcome {
     let mut decoder = Decoder::new(limits);
     let mut buffer = BytesMut::new();
     let mut frames = Vec::new();
@@ -95,12 +98,12 @@ pub(crate) fn read<'a>(limits: Limits, pieces: impl IntoIterator<Item = &'a [u8]
 }
 
 /// Limits from a few bytes of the input: the defaults, or small ones that the fuzzer can exceed.
-pub(crate) fn limits(input: &mut Unstructured<'_>) -> Limits {
+pub(crate) fn limits(input: &mut Unstructured<'_>) -> DecodeLimits {
     let small = |input: &mut Unstructured<'_>| usize::from(u8::arbitrary(input).unwrap_or(u8::MAX));
     if !bool::arbitrary(input).unwrap_or(false) {
-        return Limits::DEFAULT;
+        return DecodeLimits::DEFAULT;
     }
-    Limits {
+    DecodeLimits {
         depth: small(input),
         elements: small(input),
         bulk: small(input),

@@ -6,7 +6,7 @@ mod peers;
 
 use differences::Case;
 use peers::{PEERS, Said};
-use quorlock_resp::{DecodeError, Decoder, Limits, Value};
+use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Value};
 
 use crate::tree::Tree;
 
@@ -15,7 +15,7 @@ use crate::tree::Tree;
 /// - our decoder accepts what another one accepts, with the same value and the same length;
 /// - resp-rs, which supports all of RESP3, accepts what our decoder accepts.
 pub fn check(input: &[u8]) {
-    let ours = read(input, Limits::DEFAULT);
+    let ours = read(input, DecodeLimits::DEFAULT);
     for peer in &PEERS {
         let case = Case {
             input,
@@ -60,7 +60,7 @@ pub(super) struct Read {
 }
 
 /// The first frame of the input; `None` if it is not complete.
-pub(super) fn read(input: &[u8], limits: Limits) -> Result<Option<Read>, DecodeError> {
+pub(super) fn read(input: &[u8], limits: DecodeLimits) -> Result<Option<Read>, DecodeError> {
     let mut decoder = Decoder::new(limits);
     let reply = decoder.decode(input)?;
     Ok(reply.map(|reply| Read {
@@ -104,7 +104,7 @@ mod tests {
                 let case = Case {
                     input,
                     peer: peer.name,
-                    ours: &read(input, Limits::DEFAULT),
+                    ours: &read(input, DecodeLimits::DEFAULT),
                     theirs: &peer.read(input),
                 };
                 assert!(!agree(&case, peer), "{name} agrees on {input:?}");

@@ -3,7 +3,7 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use quorlock_resp::{Decoder, ErrorKind, Limits};
+use quorlock_resp::{DecodeErrorKind, DecodeLimits, Decoder};
 
 /// A stream whose size is the limit minus one, the limit, or the limit plus one.
 #[derive(Arbitrary, Debug)]
@@ -90,7 +90,7 @@ pub fn check(input: &[u8]) {
         Delta::At => limit,
         Delta::Below => limit - 1,
     };
-    let default = Limits::DEFAULT;
+    let default = DecodeLimits::DEFAULT;
     let (limits, stream, refusal) = match case.shape {
         Shape::Announced(kind, near) => {
             for bits in WIDTHS {
@@ -101,31 +101,43 @@ pub fn check(input: &[u8]) {
         Shape::Bulk(text) => {
             let bulk = limit;
             let stream = bulk_of(text, size);
-            (Limits { bulk, ..default }, stream, ErrorKind::BulkLimit)
+            (
+                DecodeLimits { bulk, ..default },
+                stream,
+                DecodeErrorKind::BulkLimit,
+            )
         }
         Shape::Depth(nest) => {
             let depth = limit;
             let stream = nested(nest, size);
-            (Limits { depth, ..default }, stream, ErrorKind::DepthLimit)
+            (
+                DecodeLimits { depth, ..default },
+                stream,
+                DecodeErrorKind::DepthLimit,
+            )
         }
         Shape::Elements(many) => {
-            let limits = Limits {
+            let limits = DecodeLimits {
                 elements: limit,
                 ..default
             };
-            (limits, elements(many, size), ErrorKind::ElementLimit)
+            (limits, elements(many, size), DecodeErrorKind::ElementLimit)
         }
         Shape::Frame(whole) => {
             let frame = limit;
             let stream = frame_of(whole, size);
-            (Limits { frame, ..default }, stream, ErrorKind::FrameLimit)
+            (
+                DecodeLimits { frame, ..default },
+                stream,
+                DecodeErrorKind::FrameLimit,
+            )
         }
         Shape::Line(line) => {
-            let limits = Limits {
+            let limits = DecodeLimits {
                 line: limit,
                 ..default
             };
-            (limits, line_of(line, size), ErrorKind::LineLimit)
+            (limits, line_of(line, size), DecodeErrorKind::LineLimit)
         }
     };
     // a generator may not be able to create such a small size
@@ -142,7 +154,7 @@ pub fn check(input: &[u8]) {
 }
 
 /// Decodes the only frame, `step` bytes at a time. Returns its length or the error.
-fn decode(limits: Limits, stream: &[u8], step: usize) -> Result<usize, ErrorKind> {
+fn decode(limits: DecodeLimits, stream: &[u8], step: usize) -> Result<usize, DecodeErrorKind> {
     let mut outcome = Ok(0);
     let mut buffer = BytesMut::with_capacity(stream.len());
     let info = allocation_counter::measure(|| {

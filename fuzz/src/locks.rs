@@ -4,10 +4,10 @@ use core::time::Duration;
 
 use arbitrary::Arbitrary;
 use quorlock_core::commands::Locks;
-use quorlock_core::event::LostCause;
+use quorlock_core::event::LeaseLostCause;
 use quorlock_core::{
-    AcquireRequest, Client, Event, ExtendError, Instant, Keys, LockId, RequestError, Ttl,
-    UnknownLock, Wait,
+    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, RequestError,
+    Ttl, UnknownLock, Wait,
 };
 
 /// One call. It names a lock of the run by a number, and times are in milliseconds.
@@ -37,7 +37,8 @@ pub(crate) trait LockCalls {
     fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError>;
     fn cancel(&mut self, now: Instant, lock: LockId);
     fn close(&mut self, now: Instant, deadline: Instant);
-    fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendError>;
+    fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl)
+    -> Result<usize, ExtendRequestError>;
     fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock>;
 }
 
@@ -65,7 +66,7 @@ macro_rules! locks {
                 now: Instant,
                 lock: LockId,
                 ttl: Ttl,
-            ) -> Result<usize, ExtendError> {
+            ) -> Result<usize, ExtendRequestError> {
                 Self::extend(self, now, lock, ttl)
             }
 
@@ -76,7 +77,7 @@ macro_rules! locks {
     };
 }
 
-locks!(Client);
+locks!(CoreClient);
 locks!(Locks);
 
 impl Intent {
@@ -271,7 +272,7 @@ impl Lifecycles {
             Event::Lost(it) => {
                 let (until, told) = self.held(it.lock, it.user_data, event);
                 assert_eq!(it.valid_until, *until, "{event:?}");
-                let lasted = it.cause != LostCause::Expired || *told < now;
+                let lasted = it.cause != LeaseLostCause::Expired || *told < now;
                 assert!(lasted, "{event:?} as soon as it was granted");
                 self.life(it.lock).stage = Stage::Lost;
             }

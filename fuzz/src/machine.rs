@@ -5,8 +5,8 @@ use std::collections::{HashMap, VecDeque};
 
 use arbitrary::{Arbitrary, Unstructured};
 use quorlock_core::commands::{
-    AcquireReply, Answer, ArmReply, Claim, Command, ExtendReply, Locks, NextStep, NodeState,
-    Operation, ReleaseReply, Request, RunId, ServerInfo,
+    AcquireReply, Answer, ArmReply, Claim, Command, ExtendReply, Instruction, Locks, NextStep,
+    NodeState, Operation, ReleaseReply, RunId, ServerInfo,
 };
 use quorlock_core::{
     CommandError, Config, Event, Fairness, Instant, NodeConfig, NodeId, NodeSet, Owner, Problem,
@@ -142,8 +142,8 @@ impl Run {
             Answer::Acquire(Ok(AcquireReply::Granted))
                 | Answer::HandOver(Ok((_, AcquireReply::Granted)))
         );
-        if let (Request::Acquire(claim) | Request::HandOver { to: claim, .. }, true) =
-            (&command.request, granted)
+        if let (Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. }, true) =
+            (&command.instruction, granted)
         {
             self.granted.entry(claim.owner).or_default().insert(node);
         }
@@ -272,14 +272,16 @@ impl Reply {
             let error = CommandError::Refused(ServerError::new(line));
             Answer::none(operation, error)
         };
-        let answer = match (&command.request, self) {
+        let answer = match (&command.instruction, self) {
             (_, Self::NoScript) => return refused(b"NOSCRIPT No matching script."),
             (_, Self::Permanent) => return refused(b"NOPERM no permissions"),
             (_, Self::Unsent) => {
                 return Answer::none(operation, CommandError::NotSent(Problem::Overloaded));
             }
-            (Request::Acquire(claim), _) => self.acquire(claim).map(|it| Answer::Acquire(Ok(it))),
-            (Request::HandOver { to, .. }, _) => {
+            (Instruction::Acquire(claim), _) => {
+                self.acquire(claim).map(|it| Answer::Acquire(Ok(it)))
+            }
+            (Instruction::HandOver { to, .. }, _) => {
                 let (released, acquired) = match self {
                     Self::Absent => (ReleaseReply::Missing, Some(AcquireReply::Granted)),
                     Self::Foreign(_) => (ReleaseReply::HeldByOther, self.acquire(to)),
@@ -287,38 +289,40 @@ impl Reply {
                 };
                 acquired.map(|acquired| Answer::HandOver(Ok((released, acquired))))
             }
-            (Request::Repair(claim), Self::Absent | Self::Done | Self::Foreign(_)) => {
+            (Instruction::Repair(claim), Self::Absent | Self::Done | Self::Foreign(_)) => {
                 self.acquire(claim).map(|it| Answer::Repair(Ok(it)))
             }
-            (Request::Arm, Self::Absent | Self::Foreign(_)) => {
+            (Instruction::Arm, Self::Absent | Self::Foreign(_)) => {
                 Some(Answer::Arm(Ok(ArmReply::Quarantined(millis(1_000)))))
             }
-            (Request::Arm, Self::Done) => Some(Answer::Arm(Ok(ArmReply::Armed))),
-            (Request::Arm, Self::OtherMaxTtl(other)) => {
+            (Instruction::Arm, Self::Done) => Some(Answer::Arm(Ok(ArmReply::Armed))),
+            (Instruction::Arm, Self::OtherMaxTtl(other)) => {
                 Some(Answer::Arm(Ok(ArmReply::OtherMaxTtl(other.into()))))
             }
-            (Request::Arm, Self::Quarantined(left)) => {
+            (Instruction::Arm, Self::Quarantined(left)) => {
                 Some(Answer::Arm(Ok(ArmReply::Quarantined(millis(left)))))
             }
-            (Request::Extend { .. }, Self::Absent) => {
+            (Instruction::Extend { .. }, Self::Absent) => {
                 Some(Answer::Extend(Ok(ExtendReply::Missing)))
             }
-            (Request::Extend { .. }, Self::Done) => Some(Answer::Extend(Ok(ExtendReply::Extended))),
-            (Request::Extend { .. }, Self::Foreign(left)) => {
+            (Instruction::Extend { .. }, Self::Done) => {
+                Some(Answer::Extend(Ok(ExtendReply::Extended)))
+            }
+            (Instruction::Extend { .. }, Self::Foreign(left)) => {
                 let left = left.map(millis);
                 Some(Answer::Extend(Ok(ExtendReply::HeldByOther(left))))
             }
-            (Request::Release { .. }, Self::Absent) => {
+            (Instruction::Release { .. }, Self::Absent) => {
                 Some(Answer::Release(Ok(ReleaseReply::Missing)))
             }
-            (Request::Release { .. }, Self::Done) => {
+            (Instruction::Release { .. }, Self::Done) => {
                 Some(Answer::Release(Ok(ReleaseReply::Released)))
             }
-            (Request::Release { .. }, Self::Foreign(_)) => {
+            (Instruction::Release { .. }, Self::Foreign(_)) => {
                 Some(Answer::Release(Ok(ReleaseReply::HeldByOther)))
             }
-            (Request::Subscribe, Self::Done) => Some(Answer::Subscribe(Ok(()))),
-            (Request::Unsubscribe, Self::Done) => Some(Answer::Unsubscribe(Ok(()))),
+            (Instruction::Subscribe, Self::Done) => Some(Answer::Subscribe(Ok(()))),
+            (Instruction::Unsubscribe, Self::Done) => Some(Answer::Unsubscribe(Ok(()))),
             _ => None,
         };
         answer.unwrap_or_else(|| refused(b"LOADING Redis is loading"))

@@ -5,7 +5,9 @@ use core::time::Duration;
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
 use quorlock_core::server::script;
-use quorlock_embedded::{Config, ConnectionId, Limits, Node, Progress, RunId, ServerTime};
+use quorlock_embedded::{
+    ConnectionId, Incarnation, Node, Progress, ServerConfig, ServerLimits, ServerTime,
+};
 use quorlock_resp::{Decoder, encode};
 
 #[derive(Arbitrary, Debug)]
@@ -85,7 +87,7 @@ const WORDS: [&[u8]; 60] = [
 ];
 
 /// Limits of the node that the fuzzer can reach.
-const LIMITS: Limits = Limits {
+const LIMITS: ServerLimits = ServerLimits {
     arguments: 16,
     bulk: 2_048,
     channels: 4,
@@ -136,12 +138,12 @@ struct Connection {
 impl Run {
     fn new(password: bool) -> Self {
         let now = ServerTime::from_micros(1_700_000_000_000_000);
-        let config = Config {
+        let config = ServerConfig {
             first_incarnation: true,
             limits: LIMITS,
             password: password.then(|| "secret".into()),
             replicas: 0,
-            run_id: RunId::from_seed(1),
+            run_id: Incarnation::from_seed(1),
         };
         Self {
             node: Node::new(config, now),

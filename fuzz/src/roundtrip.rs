@@ -3,7 +3,7 @@
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
 use quorlock_resp::encode::{self, Argument, Prepared};
-use quorlock_resp::{CommandDecoder, Decoder, Frame, Limits, Protocol};
+use quorlock_resp::{CommandDecoder, DecodeLimits, Decoder, Frame, Protocol};
 
 use crate::tree::Tree;
 
@@ -50,7 +50,7 @@ fn command(arguments: &[&[u8]], fixed: u8, number: i64) {
         "{expected:?} came back as {frame:?}"
     );
 
-    let read = CommandDecoder::new(Limits::DEFAULT).decode(&mut sent.clone());
+    let read = CommandDecoder::new(DecodeLimits::DEFAULT).decode(&mut sent.clone());
     let read = read.expect("a command").expect("and whole");
     assert!(read.arguments().eq(all.iter().copied()), "{read:?}");
 

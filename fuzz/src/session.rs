@@ -10,10 +10,10 @@ use quorlock_core::event::NodeChange;
 use quorlock_core::server::script;
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    Client, Config, Conn, Event, Instant, NodeConfig, NodeId, Output, Problem, RestartCheck,
+    Config, Conn, CoreClient, Event, Instant, NodeConfig, NodeId, Output, Problem, RestartCheck,
 };
-use quorlock_embedded::{Config as ServerConfig, ConnectionId, Node, RunId, ServerTime};
-use quorlock_resp::Limits;
+use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime};
+use quorlock_resp::DecodeLimits;
 
 use crate::CLIENT_ID;
 use crate::locks::{Intent, Lifecycles, millis};
@@ -31,7 +31,7 @@ enum Step<'a> {
     Send,
 }
 
-const LIMITS: Limits = Limits {
+const LIMITS: DecodeLimits = DecodeLimits {
     depth: 16,
     elements: 256,
     bulk: 2_048,
@@ -215,7 +215,7 @@ pub(crate) fn run_client(source: &mut Unstructured<'_>) {
 }
 
 struct ClientRun {
-    client: Client,
+    client: CoreClient,
     now: Instant,
     lives: Lifecycles,
     links: [Link; NODES],
@@ -247,7 +247,7 @@ impl ClientRun {
         let link = |seed| Link {
             server: Node::new(
                 ServerConfig {
-                    run_id: RunId::from_seed(seed),
+                    run_id: Incarnation::from_seed(seed),
                     ..ServerConfig::default()
                 },
                 server_time(now),
@@ -259,7 +259,7 @@ impl ClientRun {
             forged: false,
         };
         Self {
-            client: Client::new(config, now).expect("a good configuration"),
+            client: CoreClient::new(config, now).expect("a good configuration"),
             now,
             lives: Lifecycles::default(),
             links: [link(1), link(2), link(3)],

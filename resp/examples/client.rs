@@ -10,7 +10,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use bytes::BytesMut;
-use quorlock_resp::{Decoder, Limits, encode};
+use quorlock_resp::{DecodeLimits, Decoder, encode};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     encode::command(&mut output, &words);
     server.write_all(&output)?;
 
-    let mut decoder = Decoder::new(Limits::DEFAULT);
+    let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
     let mut input = BytesMut::new();
     let mut piece = [0; 4096];
     loop {

@@ -12,7 +12,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use bytes::{Buf, BytesMut};
-use quorlock_resp::{CommandDecoder, Decoder, Limits};
+use quorlock_resp::{CommandDecoder, DecodeLimits, Decoder};
 
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
@@ -34,7 +34,7 @@ fn main() -> Outcome {
 
 /// Prints each command, and passes it on.
 fn commands(client: &TcpStream, mut server: &TcpStream) -> Outcome {
-    let mut decoder = CommandDecoder::new(Limits::DEFAULT);
+    let mut decoder = CommandDecoder::new(DecodeLimits::DEFAULT);
     let mut input = BytesMut::new();
     while read(client, &mut input)? {
         while let Some(command) = decoder.decode(&mut input)? {
@@ -50,7 +50,7 @@ fn commands(client: &TcpStream, mut server: &TcpStream) -> Outcome {
 
 /// Prints each reply and each push, and passes it on.
 fn replies(server: &TcpStream, mut client: &TcpStream) -> Outcome {
-    let mut decoder = Decoder::new(Limits::DEFAULT);
+    let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
     let mut input = BytesMut::new();
     while read(server, &mut input)? {
         while let Some(reply) = decoder.decode(&input)? {

@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use bytes::{Buf, BytesMut};
 
 use crate::encode;
-use crate::error::{DecodeError, ErrorKind};
+use crate::error::{DecodeError, DecodeErrorKind};
 use crate::frame::Frame;
 use crate::iter::Items;
-use crate::limits::Limits;
+use crate::limits::DecodeLimits;
 use crate::scan::Scanner;
 use crate::tape::Tag;
 
@@ -17,9 +17,9 @@ use crate::tape::Tag;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use quorlock_resp::{CommandDecoder, Limits};
+/// use quorlock_resp::{CommandDecoder, DecodeLimits};
 ///
-/// let mut decoder = CommandDecoder::new(Limits::DEFAULT);
+/// let mut decoder = CommandDecoder::new(DecodeLimits::DEFAULT);
 /// let mut input = BytesMut::from("*2\r\n$3\r\nGET\r\n$1\r\na\r\nset b \"two words\"\r\npi");
 /// let get = decoder.decode(&mut input)?.expect("a whole command");
 /// assert!(get.arguments().eq([&b"GET"[..], b"a"]));
@@ -39,17 +39,17 @@ pub struct CommandDecoder {
 
 /// A command that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Command {
+pub struct CommandFrame {
     frame: Frame,
 }
 
 impl CommandDecoder {
     /// A decoder at the start of a stream.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: DecodeLimits) -> Self {
         let depth = limits.depth.min(1);
         Self {
-            scanner: Scanner::new(Limits { depth, ..limits }),
+            scanner: Scanner::new(DecodeLimits { depth, ..limits }),
             line: limits.line,
             searched: 0,
         }
@@ -59,7 +59,7 @@ impl CommandDecoder {
     ///
     /// # Errors
     /// The bytes are not a command, or exceed a limit. `input` is unchanged. Close the connection.
-    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Command>, DecodeError> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<CommandFrame>, DecodeError> {
         match input.first() {
             None => Ok(None),
             Some(b'*') => self.decode_array(input),
@@ -67,31 +67,31 @@ impl CommandDecoder {
         }
     }
 
-    fn decode_array(&mut self, input: &mut BytesMut) -> Result<Option<Command>, DecodeError> {
+    fn decode_array(&mut self, input: &mut BytesMut) -> Result<Option<CommandFrame>, DecodeError> {
         let Some(len) = self.scanner.advance(input) else {
             return self.scanner.failure().map_or(Ok(None), Err);
         };
         let tape = self.scanner.tape();
         if tape.iter().skip(1).any(|entry| entry.tag != Tag::Bulk) {
-            return Err(DecodeError::new(ErrorKind::Argument, 0));
+            return Err(DecodeError::new(DecodeErrorKind::Argument, 0));
         }
         let frame = Frame::new(tape, input, len);
-        Ok(Some(Command { frame }))
+        Ok(Some(CommandFrame { frame }))
     }
 
-    fn decode_line(&mut self, input: &mut BytesMut) -> Result<Option<Command>, DecodeError> {
+    fn decode_line(&mut self, input: &mut BytesMut) -> Result<Option<CommandFrame>, DecodeError> {
         let rest = input.get(self.searched..).unwrap_or_default();
         let end = rest.iter().position(|byte| *byte == b'\n');
         let len = self.searched + end.unwrap_or(rest.len());
         let line = input.get(..len).unwrap_or_default();
         if line.strip_suffix(b"\r").unwrap_or(line).len() > self.line {
-            return Err(DecodeError::new(ErrorKind::LineLimit, 0));
+            return Err(DecodeError::new(DecodeErrorKind::LineLimit, 0));
         }
         if end.is_none() {
             self.searched = len;
             return Ok(None);
         }
-        let words = words(line).ok_or(DecodeError::new(ErrorKind::Quotes, 0))?;
+        let words = words(line).ok_or(DecodeError::new(DecodeErrorKind::Quotes, 0))?;
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let mut command = BytesMut::new();
         encode::command(&mut command, &words);
@@ -102,7 +102,7 @@ impl CommandDecoder {
     }
 }
 
-impl Command {
+impl CommandFrame {
     /// The name of the command and its arguments. There may be none, because servers ignore an empty line or array.
     #[must_use]
     pub fn arguments(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {

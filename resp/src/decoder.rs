@@ -4,7 +4,7 @@ use bytes::{Buf, BytesMut};
 
 use crate::error::DecodeError;
 use crate::frame::Frame;
-use crate::limits::Limits;
+use crate::limits::DecodeLimits;
 use crate::reply::Reply;
 use crate::scan::Scanner;
 use crate::tape::TapeEntry;
@@ -16,9 +16,9 @@ use crate::tape::TapeEntry;
 /// front of the buffer. After an error, all calls return that error until [`reset`](Self::reset).
 ///
 /// ```
-/// use quorlock_resp::{Decoder, Limits, Value};
+/// use quorlock_resp::{Decoder, DecodeLimits, Value};
 ///
-/// let mut decoder = Decoder::new(Limits::DEFAULT);
+/// let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
 /// assert!(decoder.decode(b"$5\r\nhel").unwrap().is_none());
 /// let reply = decoder.decode(b"$5\r\nhello\r\n+OK\r\n").unwrap().unwrap();
 /// assert_eq!(reply.value(), Value::Bulk(b"hello"));
@@ -35,7 +35,7 @@ const SMALL_RESERVE: usize = 16 << 10;
 impl Decoder {
     /// A decoder at the start of a stream.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: DecodeLimits) -> Self {
         Self {
             scanner: Scanner::new(limits),
         }
@@ -123,6 +123,6 @@ impl Decoder {
 
 impl Default for Decoder {
     fn default() -> Self {
-        Self::new(Limits::DEFAULT)
+        Self::new(DecodeLimits::DEFAULT)
     }
 }

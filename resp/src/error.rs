@@ -8,19 +8,19 @@ use core::fmt;
 /// [`Decoder::reset`](crate::Decoder::reset), and a client must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct DecodeError {
-    kind: ErrorKind,
+    kind: DecodeErrorKind,
     offset: u32,
 }
 
 impl DecodeError {
-    pub(crate) fn new(kind: ErrorKind, offset: usize) -> Self {
+    pub(crate) fn new(kind: DecodeErrorKind, offset: usize) -> Self {
         let offset = u32::try_from(offset).unwrap_or(u32::MAX);
         Self { kind, offset }
     }
 
     /// What is wrong.
     #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
+    pub const fn kind(&self) -> DecodeErrorKind {
         self.kind
     }
 
@@ -42,7 +42,7 @@ impl fmt::Display for DecodeError {
 /// What is wrong with a stream of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ErrorKind {
+pub enum DecodeErrorKind {
     /// A command has an argument that is not a bulk string.
     #[error("a command is an array of bulk strings, or a line of words")]
     Argument,
@@ -52,19 +52,19 @@ pub enum ErrorKind {
     /// A boolean is neither `#t` nor `#f`.
     #[error("malformed boolean")]
     Boolean,
-    /// A string is longer than [`Limits::bulk`](crate::Limits::bulk).
+    /// A string is longer than [`DecodeLimits::bulk`](crate::DecodeLimits::bulk).
     #[error("string longer than the limit `bulk`")]
     BulkLimit,
-    /// The nesting is deeper than [`Limits::depth`](crate::Limits::depth).
+    /// The nesting is deeper than [`DecodeLimits::depth`](crate::DecodeLimits::depth).
     #[error("nesting deeper than the limit `depth`")]
     DepthLimit,
     /// A double is not a decimal number, `inf`, `-inf` or `nan`, or is too large for an `f64`.
     #[error("malformed double")]
     Double,
-    /// There are more elements than [`Limits::elements`](crate::Limits::elements).
+    /// There are more elements than [`DecodeLimits::elements`](crate::DecodeLimits::elements).
     #[error("more elements than the limit `elements`")]
     ElementLimit,
-    /// A frame is longer than [`Limits::frame`](crate::Limits::frame).
+    /// A frame is longer than [`DecodeLimits::frame`](crate::DecodeLimits::frame).
     #[error("frame longer than the limit `frame`")]
     FrameLimit,
     /// An integer has a wrong character or a leading zero, or does not fit an `i64`.
@@ -73,7 +73,7 @@ pub enum ErrorKind {
     /// A length has a sign, a wrong character or a leading zero, or does not fit an `i64`.
     #[error("malformed length")]
     Length,
-    /// A line is longer than [`Limits::line`](crate::Limits::line).
+    /// A line is longer than [`DecodeLimits::line`](crate::DecodeLimits::line).
     #[error("line longer than the limit `line`")]
     LineLimit,
     /// A line of words has a quote that is not closed, or text right after a closing quote.

@@ -4,18 +4,18 @@
 //! reply borrowed ([`Reply`]) or owned ([`Frame`]). [`CommandDecoder`] reads what a client sends. [`encode`] appends
 //! commands and replies to a buffer.
 //!
-//! The decoders do not recurse, have a [limit](Limits) for everything, and allocate nothing for elements that are only
+//! The decoders do not recurse, have a [limit](DecodeLimits) for everything, and allocate nothing for elements that are only
 //! announced. An error has the position of the wrong byte.
 //!
 //! ```
 //! use bytes::BytesMut;
-//! use quorlock_resp::{Decoder, Limits, Value, encode};
+//! use quorlock_resp::{Decoder, DecodeLimits, Value, encode};
 //!
 //! let mut out = BytesMut::new();
 //! encode::command(&mut out, &[b"GET", b"key"]);
 //! assert_eq!(&out[..], b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
 //!
-//! let mut decoder = Decoder::new(Limits::DEFAULT);
+//! let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
 //! let reply = decoder.decode(b"$5\r\nvalue\r\n").unwrap().unwrap();
 //! assert_eq!(reply.value(), Value::Bulk(b"value"));
 //! ```
@@ -35,13 +35,13 @@ mod scan;
 mod tape;
 mod value;
 
-pub use command::{Command, CommandDecoder};
+pub use command::{CommandDecoder, CommandFrame};
 pub use decoder::Decoder;
 pub use encode::Protocol;
-pub use error::{DecodeError, ErrorKind};
+pub use error::{DecodeError, DecodeErrorKind};
 pub use frame::Frame;
 pub use iter::{Items, Pairs};
-pub use limits::Limits;
+pub use limits::DecodeLimits;
 pub use reply::Reply;
 pub use value::Value;
 

@@ -6,14 +6,14 @@
 /// All limits are inclusive.
 ///
 /// ```
-/// use quorlock_resp::{Decoder, ErrorKind, Limits};
+/// use quorlock_resp::{Decoder, DecodeErrorKind, DecodeLimits};
 ///
-/// let mut decoder = Decoder::new(Limits { bulk: 3, ..Limits::DEFAULT });
+/// let mut decoder = Decoder::new(DecodeLimits { bulk: 3, ..DecodeLimits::DEFAULT });
 /// let error = decoder.decode(b"$4\r\nabcd\r\n").unwrap_err();
-/// assert_eq!(error.kind(), ErrorKind::BulkLimit);
+/// assert_eq!(error.kind(), DecodeErrorKind::BulkLimit);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Limits {
+pub struct DecodeLimits {
     /// How deep arrays and maps may be nested. A plain string has depth 0, and an array of strings has depth 1.
     pub depth: usize,
     /// The number of elements in one frame, over all its arrays and maps. A map entry counts as two, and an attribute as one
@@ -27,7 +27,7 @@ pub struct Limits {
     pub frame: usize,
 }
 
-impl Limits {
+impl DecodeLimits {
     /// 128 levels, 2^26 elements, strings of 512 MiB (`proto-max-bulk-len` of the servers), lines of 64 KiB and frames of 1
     /// GiB. That is enough for an `LRANGE` with millions of elements. The decoder needs 16 bytes of memory for each element
     /// that it has received.
@@ -49,7 +49,7 @@ impl Limits {
     }
 }
 
-impl Default for Limits {
+impl Default for DecodeLimits {
     fn default() -> Self {
         Self::DEFAULT
     }

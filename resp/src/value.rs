@@ -17,9 +17,9 @@ use crate::tape::{Tag, TapeEntry};
 /// Two values are equal if their contents and attributes are. Doubles are compared by their bits, so `nan` equals `nan`.
 ///
 /// ```
-/// use quorlock_resp::{Decoder, Limits, Value};
+/// use quorlock_resp::{Decoder, DecodeLimits, Value};
 ///
-/// let mut decoder = Decoder::new(Limits::DEFAULT);
+/// let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
 /// let reply = decoder.decode(b"*2\r\n:7\r\n$3\r\nabc\r\n").unwrap().unwrap();
 /// let Value::Array(mut items) = reply.value() else { panic!("an array") };
 /// assert_eq!(items.next(), Some(Value::Integer(7)));

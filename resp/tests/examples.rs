@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use bytes::BytesMut;
-use quorlock_resp::{CommandDecoder, Limits, Protocol, encode};
+use quorlock_resp::{CommandDecoder, DecodeLimits, Protocol, encode};
 
 /// Builds an example, and returns its path. With `-p`, cargo would build the dependencies again, with fewer features.
 fn example(name: &str) -> PathBuf {
@@ -46,7 +46,7 @@ fn start_server() -> SocketAddr {
 }
 
 fn serve(mut client: TcpStream) {
-    let mut decoder = CommandDecoder::new(Limits::DEFAULT);
+    let mut decoder = CommandDecoder::new(DecodeLimits::DEFAULT);
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
     let mut piece = [0; 100];
     loop {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Instant;
 use std::{env, fs};
 
-use quorlock_blocking::{Client, builder};
+use quorlock_blocking::{BlockingClient, builder};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = env::args().skip(1);
@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         Duration::from_millis(hold.parse()?),
         Duration::from_millis(lease.parse()?),
     );
-    let client = Client::from(builder().nodes(arguments)?.build()?);
+    let client = BlockingClient::from(builder().nodes(arguments)?.build()?);
     let key = Path::new(&file).file_name().ok_or("give a file")?;
 
     let mut done = 0;

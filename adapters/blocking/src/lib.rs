@@ -15,15 +15,15 @@ pub use quorlock_tokio::*;
 /// A client for one group of lock nodes. It is created [from](From) the client that [`builder`] builds. It is cheap to clone, and
 /// all clones are the same client.
 #[derive(Clone, Debug)]
-pub struct Client(quorlock_tokio::Client);
+pub struct BlockingClient(quorlock_tokio::Client);
 
-impl From<quorlock_tokio::Client> for Client {
+impl From<quorlock_tokio::Client> for BlockingClient {
     fn from(client: quorlock_tokio::Client) -> Self {
         Self(client)
     }
 }
 
-impl Deref for Client {
+impl Deref for BlockingClient {
     type Target = quorlock_tokio::Client;
 
     fn deref(&self) -> &Self::Target {
@@ -31,19 +31,19 @@ impl Deref for Client {
     }
 }
 
-impl Client {
+impl BlockingClient {
     /// Starts a request for the lock `key`.
-    pub fn lock(&self, key: impl AsRef<[u8]>) -> Request {
-        Request(self.0.lock(key))
+    pub fn lock(&self, key: impl AsRef<[u8]>) -> BlockingRequest {
+        BlockingRequest(self.0.lock(key))
     }
 
     /// Starts a request for one lock on all of `keys`. The nodes grant all keys or none.
-    pub fn lock_all<I>(&self, keys: I) -> Request
+    pub fn lock_all<I>(&self, keys: I) -> BlockingRequest
     where
         I: IntoIterator,
         I::Item: AsRef<[u8]>,
     {
-        Request(self.0.lock_all(keys))
+        BlockingRequest(self.0.lock_all(keys))
     }
 
     /// Returns who holds the lock `key`, without acquiring it.
@@ -62,19 +62,19 @@ impl Client {
         block_on(self.0.unlock(key))
     }
 
-    /// Takes over a lock that another process has [detached](Guard::detach), with a new fencing token. At most one process gets
+    /// Takes over a lock that another process has [detached](BlockingGuard::detach), with a new fencing token. At most one process gets
     /// it.
     ///
     /// # Errors
     /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, you can use the ticket
     /// again.
-    pub fn adopt(&self, ticket: &Ticket) -> Result<Guard, AcquireError> {
+    pub fn adopt(&self, ticket: &Ticket) -> Result<BlockingGuard, AcquireError> {
         Ok(self.guard(block_on(self.0.adopt(ticket))?))
     }
 
     /// A job that runs once, although several hosts start it, as cron does on each of them.
-    pub fn job(&self, name: impl AsRef<[u8]>) -> Job {
-        Job {
+    pub fn job(&self, name: impl AsRef<[u8]>) -> BlockingJob {
+        BlockingJob {
             client: self.clone(),
             job: self.0.job(name),
         }
@@ -82,8 +82,8 @@ impl Client {
 
     /// A lock that up to `permits` callers can hold at the same time. All of them must use the same number.
     #[must_use]
-    pub fn semaphore(&self, name: &str, permits: u32) -> Semaphore {
-        Semaphore {
+    pub fn semaphore(&self, name: &str, permits: u32) -> BlockingSemaphore {
+        BlockingSemaphore {
             client: self.clone(),
             semaphore: quorlock_groups::Semaphore::new(&self.0, name, permits),
         }
@@ -98,7 +98,7 @@ impl Client {
     pub fn lead<T>(
         &self,
         name: impl AsRef<[u8]>,
-        mut work: impl FnMut(&Guard) -> T,
+        mut work: impl FnMut(&BlockingGuard) -> T,
     ) -> Result<T, AcquireError> {
         loop {
             match self.lock(&name).run(&mut work) {
@@ -109,9 +109,9 @@ impl Client {
         }
     }
 
-    fn guard(&self, guard: quorlock_tokio::Guard) -> Guard {
+    fn guard(&self, guard: quorlock_tokio::Guard) -> BlockingGuard {
         let runtime = Arc::clone(self.0.runtime());
-        Guard { guard, runtime }
+        BlockingGuard { guard, runtime }
     }
 
     /// Waits up to `within` until enough nodes vote to grant a lock. Returns all nodes.
@@ -132,12 +132,12 @@ impl Client {
     }
 }
 
-/// A request for a lock; see [`Client::lock`].
+/// A request for a lock; see [`BlockingClient::lock`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is asked for before one of the acquire methods is called"]
-pub struct Request(quorlock_tokio::Request);
+pub struct BlockingRequest(quorlock_tokio::Request);
 
-impl Request {
+impl BlockingRequest {
     /// Sets the length of the lease (default 10 s). If this process dies, the lock is free after this time.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
@@ -147,7 +147,7 @@ impl Request {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub fn try_acquire(self) -> Result<Guard, AcquireError> {
+    pub fn try_acquire(self) -> Result<BlockingGuard, AcquireError> {
         self.guard(quorlock_tokio::Request::try_acquire)
     }
 
@@ -155,7 +155,7 @@ impl Request {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub fn acquire_within(self, patience: Duration) -> Result<Guard, AcquireError> {
+    pub fn acquire_within(self, patience: Duration) -> Result<BlockingGuard, AcquireError> {
         self.guard(|request| request.acquire_within(patience))
     }
 
@@ -163,7 +163,7 @@ impl Request {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub fn acquire(self) -> Result<Guard, AcquireError> {
+    pub fn acquire(self) -> Result<BlockingGuard, AcquireError> {
         self.guard(quorlock_tokio::Request::acquire)
     }
 
@@ -171,18 +171,18 @@ impl Request {
     ///
     /// # Errors
     /// The lock was not acquired, or it was lost before the work was done.
-    pub fn run<T>(self, work: impl FnOnce(&Guard) -> T) -> Result<T, RunError> {
+    pub fn run<T>(self, work: impl FnOnce(&BlockingGuard) -> T) -> Result<T, RunError> {
         Ok(self.acquire()?.run(work)?)
     }
 
     fn guard<A>(
         self,
         acquire: impl FnOnce(quorlock_tokio::Request) -> A,
-    ) -> Result<Guard, AcquireError>
+    ) -> Result<BlockingGuard, AcquireError>
     where
         A: Future<Output = Result<quorlock_tokio::Guard, AcquireError>>,
     {
-        let client = Client(self.0.client());
+        let client = BlockingClient(self.0.client());
         Ok(client.guard(block_on(acquire(self.0))?))
     }
 }
@@ -190,12 +190,12 @@ impl Request {
 /// A lock that was granted. It is renewed until you release or drop the guard.
 #[derive(Debug)]
 #[must_use = "dropping the guard gives the lock back"]
-pub struct Guard {
+pub struct BlockingGuard {
     guard: quorlock_tokio::Guard,
     runtime: Arc<dyn Runtime>,
 }
 
-impl Deref for Guard {
+impl Deref for BlockingGuard {
     type Target = quorlock_tokio::Guard;
 
     fn deref(&self) -> &Self::Target {
@@ -203,8 +203,12 @@ impl Deref for Guard {
     }
 }
 
-impl Guard {
+impl BlockingGuard {
     /// Releases the lock. Returns whether it was held until now, and the answer of each node.
+    #[expect(
+        clippy::must_use_candidate,
+        reason = "most callers only want the lock to be free"
+    )]
     pub fn release(self) -> Release {
         block_on(self.guard.release())
     }
@@ -219,7 +223,7 @@ impl Guard {
         self.lost_within(Duration::ZERO).map_or(Ok(done), Err)
     }
 
-    /// Leaves the lock to another process, which [adopts](Client::adopt) it with this ticket. If no process does, the lock ends
+    /// Leaves the lock to another process, which [adopts](BlockingClient::adopt) it with this ticket. If no process does, the lock ends
     /// with its lease.
     ///
     /// # Errors
@@ -251,15 +255,15 @@ impl Guard {
     }
 }
 
-/// A job that several hosts start at the same times, and that only one of them runs; see [`Client::job`].
+/// A job that several hosts start at the same times, and that only one of them runs; see [`BlockingClient::job`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing runs before `run` is called"]
-pub struct Job {
-    client: Client,
+pub struct BlockingJob {
+    client: BlockingClient,
     job: quorlock_tokio::Job,
 }
 
-impl Job {
+impl BlockingJob {
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
     /// must take less than half of it.
     pub fn every(mut self, interval: Duration) -> Self {
@@ -273,7 +277,7 @@ impl Job {
         self
     }
 
-    /// Sets the lease of the lock; see [`Request::ttl`].
+    /// Sets the lease of the lock; see [`BlockingRequest::ttl`].
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.job = self.job.ttl(ttl);
         self
@@ -285,7 +289,7 @@ impl Job {
     /// The nodes refuse the lock permanently, or the lock was lost before the work was done. Then the next host tries.
     pub fn run<T, E>(
         self,
-        work: impl FnOnce(&Guard) -> Result<T, E>,
+        work: impl FnOnce(&BlockingGuard) -> Result<T, E>,
     ) -> Result<JobRun<T, E>, RunError> {
         let guard = match block_on(self.job.acquire_within(Duration::MAX))? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
@@ -311,15 +315,15 @@ impl Job {
     }
 }
 
-/// A lock that several callers can hold at the same time; see [`Client::semaphore`].
+/// A lock that several callers can hold at the same time; see [`BlockingClient::semaphore`].
 #[derive(Clone, Debug)]
-pub struct Semaphore {
-    client: Client,
+pub struct BlockingSemaphore {
+    client: BlockingClient,
     semaphore: quorlock_groups::Semaphore,
 }
 
-impl Semaphore {
-    /// Sets the lease of a permit; see [`Request::ttl`].
+impl BlockingSemaphore {
+    /// Sets the lease of a permit; see [`BlockingRequest::ttl`].
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.semaphore = self.semaphore.ttl(ttl);
@@ -330,7 +334,7 @@ impl Semaphore {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub fn acquire(&self) -> Result<Guard, AcquireError> {
+    pub fn acquire(&self) -> Result<BlockingGuard, AcquireError> {
         self.acquire_within(Duration::MAX)
     }
 
@@ -338,7 +342,7 @@ impl Semaphore {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
+    pub fn acquire_within(&self, patience: Duration) -> Result<BlockingGuard, AcquireError> {
         let acquired = block_on(self.semaphore.acquire_within(patience))?;
         Ok(self.client.guard(acquired))
     }

@@ -1,11 +1,11 @@
-//! [`quorlock_core::Client`] for C. `quorlock.h` describes the functions and their arguments.
+//! [`quorlock_core::CoreClient`] for C. `quorlock.h` describes the functions and their arguments.
 use core::ffi::{CStr, c_char, c_int, c_void};
 use core::slice;
 use core::str::Utf8Error;
 use core::time::Duration;
 
 use quorlock_core::{
-    AcquireRequest, Client, ClientId, Config, Conn, Credentials, Event, Instant, LockId,
+    AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
     NodeConfig, NodeId, Output, Ttl, Wait,
 };
 
@@ -78,7 +78,7 @@ unsafe extern "C" fn quorlock_new(
     count: usize,
     random: *const [u8; 24],
     now: u64,
-) -> Option<Box<Client>> {
+) -> Option<Box<CoreClient>> {
     // SAFETY: the caller passes `count` names
     let names = unsafe { items(names, count) };
     let nodes = names.iter().map(|name| {
@@ -90,18 +90,18 @@ unsafe extern "C" fn quorlock_new(
     let (id, seed) = unsafe { &*random }.split_at(16);
     let id = ClientId::from_random(id.try_into().ok()?);
     let seed = u64::from_ne_bytes(seed.try_into().ok()?);
-    let client = Client::new(Config::new(nodes, id, seed), time(now));
+    let client = CoreClient::new(Config::new(nodes, id, seed), time(now));
     client.ok().map(Box::new)
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_free(client: Option<Box<Client>>) {
+extern "C" fn quorlock_free(client: Option<Box<CoreClient>>) {
     drop(client);
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_login(
-    client: &mut Client,
+    client: &mut CoreClient,
     now: u64,
     node: u32,
     user: *const c_char,
@@ -120,7 +120,7 @@ unsafe extern "C" fn quorlock_login(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_poll(client: &mut Client) -> COutput {
+extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
     let next = COutput {
         what: What::Other,
         node: 0,
@@ -176,7 +176,7 @@ extern "C" fn quorlock_poll(client: &mut Client) -> COutput {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_acquire(
-    client: &mut Client,
+    client: &mut CoreClient,
     now: u64,
     key: *const u8,
     key_len: usize,
@@ -199,7 +199,7 @@ unsafe extern "C" fn quorlock_acquire(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_release(client: &mut Client, now: u64, lock: u64) -> c_int {
+extern "C" fn quorlock_release(client: &mut CoreClient, now: u64, lock: u64) -> c_int {
     let (now, lock) = (time(now), LockId::from_bits(lock));
     if client.release(now, lock).is_ok() {
         return 0;
@@ -209,13 +209,13 @@ extern "C" fn quorlock_release(client: &mut Client, now: u64, lock: u64) -> c_in
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_close(client: &mut Client, now: u64, within_ms: u64) {
+extern "C" fn quorlock_close(client: &mut CoreClient, now: u64, within_ms: u64) {
     client.close(time(now), time(now) + Duration::from_millis(within_ms));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_write(
-    client: &mut Client,
+    client: &mut CoreClient,
     conn: u64,
     sink: Sink,
     context: *mut c_void,
@@ -229,13 +229,13 @@ unsafe extern "C" fn quorlock_write(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_connected(client: &mut Client, now: u64, conn: u64) {
+extern "C" fn quorlock_connected(client: &mut CoreClient, now: u64, conn: u64) {
     client.handle_connected(time(now), Conn::from_bits(conn));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_received(
-    client: &mut Client,
+    client: &mut CoreClient,
     now: u64,
     conn: u64,
     bytes: *const u8,
@@ -247,13 +247,13 @@ unsafe extern "C" fn quorlock_received(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_writable(client: &mut Client, conn: u64) {
+extern "C" fn quorlock_writable(client: &mut CoreClient, conn: u64) {
     client.handle_writable(Conn::from_bits(conn));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_disconnected(
-    client: &mut Client,
+    client: &mut CoreClient,
     now: u64,
     conn: u64,
     reason: *const c_char,
@@ -269,7 +269,7 @@ unsafe extern "C" fn quorlock_disconnected(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_timeout(client: &mut Client, now: u64) {
+extern "C" fn quorlock_timeout(client: &mut CoreClient, now: u64) {
     client.handle_timeout(time(now));
 }
 
@@ -281,7 +281,7 @@ mod tests {
 
     static RANDOM: [u8; 24] = *b"drawn by a child of five";
 
-    fn client() -> Box<Client> {
+    fn client() -> Box<CoreClient> {
         let name = c"a:1".as_ptr();
         // SAFETY: one name, and 24 bytes
         let client = unsafe { quorlock_new(&raw const name, 1, &raw const RANDOM, 0) };

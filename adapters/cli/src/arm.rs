@@ -8,7 +8,7 @@ use std::io;
 
 use quorlock_core::{
     Problem, Ttl,
-    commands::{Answer, ArmReply, Operation, Reply, RunId},
+    commands::{Answer, ArmReply, Operation, RunId, TimedAnswer},
     server::{ARMED_KEY, script},
 };
 use quorlock_tokio::ConfigError;
@@ -126,7 +126,7 @@ async fn ask(
         millis.as_bytes(),
         at_once,
     ];
-    let reply = connection.call(&command, |value| Reply::read(Operation::Arm, value));
+    let reply = connection.call(&command, |value| TimedAnswer::read(Operation::Arm, value));
     let answer = reply.await?.map_err(io::Error::other)?.answer;
     let Answer::Arm(answer) = answer else {
         return Err(io::Error::other(format!("unexpected answer: {answer:?}")));

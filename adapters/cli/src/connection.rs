@@ -12,7 +12,7 @@ use quorlock_core::{
     commands::ServerInfo,
     session::{Received, Session},
 };
-use quorlock_resp::{Limits, Value, encode};
+use quorlock_resp::{DecodeLimits, Value, encode};
 use quorlock_tokio::{NodeUrl, Stream, TokioRuntime};
 use tokio::time::timeout;
 
@@ -80,7 +80,7 @@ impl AdminConnection {
         config.accept_eviction = settings.accept_eviction;
         let mut connection = Self {
             stream,
-            session: Session::new(config, Limits::DEFAULT),
+            session: Session::new(config, DecodeLimits::DEFAULT),
             opened: Monotonic::now(),
             output: BytesMut::new(),
             patience,

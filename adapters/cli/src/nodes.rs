@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorlock_embedded::{Config, Server};
+use quorlock_embedded::{Server, ServerConfig};
 use quorlock_tokio::{Credentials, Keys, NodeUrl, Tls};
 
 use crate::args::NodeArgs;
@@ -131,7 +131,7 @@ impl GroupKeys {
 /// # Errors
 /// The system has no thread or port left.
 pub(crate) fn embedded(count: u8) -> Result<(NodeGroup, Vec<Server>), Failed> {
-    let start = |_| Server::start(Config::default(), "127.0.0.1:0");
+    let start = |_| Server::start(ServerConfig::default(), "127.0.0.1:0");
     let servers: Vec<Server> = (0..count)
         .map(start)
         .collect::<Result<_, _>>()

@@ -269,7 +269,7 @@ impl Builder {
         let votes_needed = config.votes_needed()?;
         let runtime = (self.runtime)().map_err(BuildError::Runtime)?;
         let clock = CoreClock::new(&*runtime);
-        let core = quorlock_core::Client::new(config, clock.now(&*runtime))?;
+        let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
         let mut state =
             ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);
         state.cluster_tls = cluster_tls;

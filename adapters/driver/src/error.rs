@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorlock_core::event::LeaseLostCause;
 use quorlock_core::{ConfigError, Keys, KeysError, Problem, RequestError};
 
 /// Why a client could not be built.
@@ -69,7 +70,7 @@ pub enum AcquireError {
     /// The client was closed, or its runtime was dropped.
     #[error("the client is closed")]
     Closed,
-    /// Other clients hold the lock on so many nodes that the others are no quorum.
+    /// Other clients hold the lock on some nodes, and the remaining nodes are too few for a quorum.
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key
@@ -92,14 +93,14 @@ pub enum AcquireError {
         /// The keys of the lock.
         keys: Keys,
     },
-    /// So many nodes refuse for good that the others are no quorum. Reasons are a wrong password, missing rights, or a key
+    /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing rights, or a key
     /// of another type.
     #[error("{refusal}: waiting does not help")]
     Rejected {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// So many nodes can't be reached, do not answer or are in quarantine that the others are no quorum.
+    /// Nodes can't be reached, do not answer or are in quarantine, and too few remain for a quorum.
     #[error("{refusal}: {}", refusal.why_unreachable())]
     Unreachable {
         /// The request and the answers of the nodes.
@@ -166,7 +167,7 @@ pub enum LostCause {
     Closed,
     /// The validity ended.
     Expired,
-    /// So many nodes have lost the key that the others are no quorum. The client notices this when it renews the lease.
+    /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews the lease.
     KeyMissing,
     /// Another owner has the key on a quorum of the nodes. The holder is told at once.
     Overtaken,
@@ -188,13 +189,13 @@ impl fmt::Display for LostCause {
     }
 }
 
-impl From<quorlock_core::event::LostCause> for LostCause {
-    fn from(cause: quorlock_core::event::LostCause) -> Self {
+impl From<LeaseLostCause> for LostCause {
+    fn from(cause: LeaseLostCause) -> Self {
         match cause {
-            quorlock_core::event::LostCause::Expired => Self::Expired,
-            quorlock_core::event::LostCause::ClockWentBack => Self::ClockWentBack,
-            quorlock_core::event::LostCause::KeyMissing => Self::KeyMissing,
-            quorlock_core::event::LostCause::Overtaken => Self::Overtaken,
+            LeaseLostCause::Expired => Self::Expired,
+            LeaseLostCause::ClockWentBack => Self::ClockWentBack,
+            LeaseLostCause::KeyMissing => Self::KeyMissing,
+            LeaseLostCause::Overtaken => Self::Overtaken,
         }
     }
 }

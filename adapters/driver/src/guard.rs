@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use quorlock_core::{
     FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
-    event::{Acquired, NodeVerdict, ReleaseReport, Released},
+    event::{Acquired, NodeVerdict, ReleaseReport, Released, Verdict},
 };
 
 use crate::error::Lost;
@@ -132,8 +132,8 @@ impl Guard {
         let ttl = Ttl::new(ttl)?;
         let answer = match client.extend(self.lock, &self.state, ttl) {
             Ok(answer) => answer,
-            Err(quorlock_core::ExtendError::Ttl(error)) => return Err(error.into()),
-            Err(quorlock_core::ExtendError::UnknownLock(_)) => {
+            Err(quorlock_core::ExtendRequestError::Ttl(error)) => return Err(error.into()),
+            Err(quorlock_core::ExtendRequestError::UnknownLock(_)) => {
                 return Err(ExtendError::Lost(self.lost().await));
             }
         };
@@ -381,7 +381,7 @@ async fn unless<L: Future, W: Future>(lost: L, work: W) -> Result<W::Output, L::
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The conclusion from the answers of all nodes.
-    pub verdict: Verdict,
+    pub verdict: Verdict<Instant>,
     /// The error replies of servers, by the name of the node. The client sends the release to these nodes again.
     pub errors: Vec<(String, ServerError)>,
     report: ReleaseReport,
@@ -389,28 +389,14 @@ pub struct Release {
     is_cluster: bool,
 }
 
-/// The conclusion from the answers to a release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// The lock was lost before it was released. Another client may have held it at the same time.
-    ExpiredEarlier,
-    /// A quorum of nodes may still have our key. The release goes on in the background.
-    Unverified {
-        /// When the last lease ends, and with it the key.
-        until: Instant,
-    },
-    /// No quorum of nodes has our key any more.
-    Verified,
-}
-
 impl Release {
     fn new(released: &Released, errors: Vec<(NodeId, ServerError)>, client: &ClientState) -> Self {
         let verdict = match released.verdict {
-            quorlock_core::event::Verdict::ExpiredEarlier => Verdict::ExpiredEarlier,
-            quorlock_core::event::Verdict::Unverified { until } => Verdict::Unverified {
+            Verdict::ExpiredEarlier => Verdict::ExpiredEarlier,
+            Verdict::Unverified { until } => Verdict::Unverified {
                 until: client.clock.deadline(until),
             },
-            quorlock_core::event::Verdict::Verified => Verdict::Verified,
+            Verdict::Verified => Verdict::Verified,
         };
         let names = client.names();
         Self {
@@ -458,16 +444,6 @@ impl fmt::Display for Release {
             write!(f, "{comma}{name}: {verdict}")?;
         }
         write!(f, "{})", ErrorList(&self.errors))
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::ExpiredEarlier => "lost before it was released",
-            Self::Unverified { .. } => "release not verified yet",
-            Self::Verified => "released",
-        })
     }
 }
 

@@ -7,10 +7,10 @@
 //!   your tasks: Client, Request, Guard
 //!        │ requests                ▲ what became of them
 //!        ▼                         │
-//!   ClientState: quorlock_core::Client and a state for each lock, in a mutex
+//!   ClientState: quorlock_core::CoreClient and a state for each lock, in a mutex
 //!        ▲ bytes from the nodes    │ bytes for the nodes, when to wake up
 //!        │                         ▼
-//!   the client's task (task.rs) ── a Connection for each node ── Runtime: sockets and timers
+//!   the client's task (task.rs) ── a Transport for each node ── Runtime: sockets and timers
 //! ```
 //!
 //! Promises:
@@ -49,16 +49,14 @@ pub use quorlock_core::{
     Backoff, CommandError, ConfigError, Credentials, Drift, ErrorKind, Fairness, Fencing,
     FencingToken, Keys, KeysError, Limits, Owner, Problem, Quarantine, QuarantineCause, Quorum,
     Replication, RequestError, RestartCheck, ServerError, StoredLock, Timing, Ttl, TtlError,
-    event::{Holder, NodeVerdict, Warning},
+    event::{Holder, NodeVerdict, Verdict, Warning},
 };
 
 pub use crate::address::Address;
 pub use crate::builder::Builder;
 pub use crate::client::{Client, CloseReport, LockStatus};
 pub use crate::error::{AcquireError, BuildError, Lost, LostCause, Refusal, RunError, SeedFault};
-pub use crate::guard::{
-    ExtendError, ExtendFailure, Extension, Grant, Guard, LostFuture, Release, Verdict,
-};
+pub use crate::guard::{ExtendError, ExtendFailure, Extension, Grant, Guard, LostFuture, Release};
 pub use crate::job::{Job, JobRun, JobTurn, Term};
 pub use crate::login::Login;
 pub use crate::metrics::Metrics;

@@ -14,7 +14,7 @@ use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use quorlock_core::{
-    AcquireRequest, Client, Event, ExtendError, Instant, Keys, LockId, NodeId, NodeSet,
+    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, NodeId, NodeSet,
     RequestError, ServerError, Ttl, UnknownLock, Wait,
     event::{AcquireFailed, Acquired, Closed, ExtendFailed, Inspected, Released},
 };
@@ -83,7 +83,7 @@ pub(crate) struct ClientState {
 
 /// The state that the mutex of the core protects.
 pub(crate) struct Shared {
-    pub(crate) core: Client,
+    pub(crate) core: CoreClient,
     pub(crate) metrics: Metrics,
     /// All locks that have not ended.
     locks: FxHashMap<LockId, Arc<LockState>>,
@@ -100,7 +100,7 @@ pub(crate) struct Shared {
 
 impl ClientState {
     pub(crate) fn new(
-        core: Client,
+        core: CoreClient,
         clock: CoreClock,
         runtime: Arc<dyn Runtime>,
         connections: Vec<Transport>,
@@ -144,7 +144,7 @@ impl ClientState {
     }
 
     /// Updates the names after the nodes of the cluster have changed.
-    pub(crate) fn learn_names(&self, core: &Client) {
+    pub(crate) fn learn_names(&self, core: &CoreClient) {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         *names = names_of(core);
     }
@@ -178,7 +178,7 @@ impl ClientState {
         lock: LockId,
         state: &LockState,
         ttl: Ttl,
-    ) -> Result<usize, ExtendError> {
+    ) -> Result<usize, ExtendRequestError> {
         self.with_core(|shared, now, wakers| {
             if shared.ended {
                 return Err(UnknownLock.into());
@@ -393,7 +393,7 @@ impl fmt::Debug for ClientState {
 }
 
 /// The names of all nodes, in the order of their ids.
-fn names_of(core: &Client) -> AllNames {
+fn names_of(core: &CoreClient) -> AllNames {
     let nodes = (0..).map_while(NodeId::new);
     let names = nodes.map_while(|node| core.name(node).map(str::to_owned));
     names.collect()

@@ -10,37 +10,37 @@ use bytes::Bytes;
 ///
 /// The default has no password, the default limits, and a new run id, like a server process that has just started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Config {
+pub struct ServerConfig {
     /// Whether this is the first incarnation of the node, so that it can't have forgotten a lock. Clients then let it vote
     /// at once: they read this as `quorlock_first_incarnation` in `INFO`. Set it to `false` if your program has had another
     /// node at this address, with the same clients.
     pub first_incarnation: bool,
     /// The limits of the node.
-    pub limits: Limits,
+    pub limits: ServerLimits,
     /// The password for `AUTH` and `HELLO .. AUTH default`; `None` if clients need none.
     pub password: Option<Bytes>,
     /// The number of replicas for `WAIT`. The node copies nothing to them. They count as up to date, unless the caller [lets
     /// them lag](crate::Node::let_replicas_lag).
     pub replicas: u8,
     /// The run id in `INFO`.
-    pub run_id: RunId,
+    pub run_id: Incarnation,
 }
 
-impl Default for Config {
+impl Default for ServerConfig {
     fn default() -> Self {
         Self {
             first_incarnation: true,
-            limits: Limits::default(),
+            limits: ServerLimits::default(),
             password: None,
             replicas: 0,
-            run_id: RunId::default(),
+            run_id: Incarnation::default(),
         }
     }
 }
 
 /// The limits of a node. The node answers with an error if a request exceeds one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Limits {
+pub struct ServerLimits {
     /// Arguments of one request, including the name of the command. More are a protocol error.
     pub arguments: usize,
     /// Bytes of one argument. More are a protocol error.
@@ -61,7 +61,7 @@ pub struct Limits {
     pub request: usize,
 }
 
-impl Limits {
+impl ServerLimits {
     /// Enough for a million locks and ten thousand clients.
     pub const DEFAULT: Self = Self {
         arguments: 65_536,
@@ -75,7 +75,7 @@ impl Limits {
     };
 }
 
-impl Default for Limits {
+impl Default for ServerLimits {
     fn default() -> Self {
         Self::DEFAULT
     }
@@ -85,9 +85,9 @@ impl Default for Limits {
 ///
 /// A real server gets a new one when it restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RunId([u8; 20]);
+pub struct Incarnation([u8; 20]);
 
-impl RunId {
+impl Incarnation {
     /// The same seed gives the same id, for tests that must be repeatable.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
@@ -121,13 +121,13 @@ impl RunId {
     }
 }
 
-impl Default for RunId {
+impl Default for Incarnation {
     fn default() -> Self {
         Self::random()
     }
 }
 
-impl fmt::Display for RunId {
+impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -139,17 +139,17 @@ mod tests {
 
     #[test]
     fn run_ids_have_forty_digits_and_follow_the_seed() {
-        let id = RunId::from_seed(7);
+        let id = Incarnation::from_seed(7);
         assert_eq!(id.to_string().len(), 40);
         assert!(
             id.to_string()
                 .bytes()
                 .all(|digit| digit.is_ascii_hexdigit())
         );
-        assert_eq!(id, RunId::from_seed(7));
-        assert_ne!(id, RunId::from_seed(8));
-        assert_ne!(RunId::random(), RunId::random());
-        assert_eq!(id.next(), RunId::from_seed(7).next());
+        assert_eq!(id, Incarnation::from_seed(7));
+        assert_ne!(id, Incarnation::from_seed(8));
+        assert_ne!(Incarnation::random(), Incarnation::random());
+        assert_eq!(id.next(), Incarnation::from_seed(7).next());
         assert_ne!(id.next(), id);
         assert_ne!(id.next().next(), id.next());
     }

@@ -31,10 +31,10 @@ impl Node {
     ///
     /// ```
     /// use bytes::Bytes;
-    /// use quorlock_embedded::{Config, Node, ServerTime};
+    /// use quorlock_embedded::{ServerConfig, Node, ServerTime};
     ///
     /// let now = ServerTime::from_micros(1_700_000_000_000_000);
-    /// let node = Node::new(Config::default(), now);
+    /// let node = Node::new(ServerConfig::default(), now);
     /// assert_eq!(node.look(now, &Bytes::from_static(b"job")), None);
     /// ```
     #[must_use]
@@ -149,10 +149,10 @@ impl Node {
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use quorlock_embedded::{Config, Node, Progress, ServerTime};
+/// use quorlock_embedded::{ServerConfig, Node, Progress, ServerTime};
 ///
 /// let now = ServerTime::from_micros(1_700_000_000_000_000);
-/// let mut node = Node::new(Config { replicas: 1, ..Config::default() }, now);
+/// let mut node = Node::new(ServerConfig { replicas: 1, ..ServerConfig::default() }, now);
 /// node.let_replicas_lag();
 /// let connection = node.connect()?;
 /// let words = ["*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$3\r\n100\r\n"];
@@ -168,7 +168,7 @@ impl Node {
 /// # Ok::<(), quorlock_embedded::TooManyConnections>(())
 /// ```
 impl Node {
-    /// From now on, the caller reports the progress of the [`replicas`](crate::Config::replicas), also after a
+    /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
         let replicas = self.world.config.replicas;

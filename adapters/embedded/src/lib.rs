@@ -16,14 +16,14 @@
 //! * [`MemoryNode`] serves it inside a test that always runs in the same way.
 //! * [`Server`] serves it on a loopback port, for any Redis client.
 //!
-//! For programs with their own loop around [`quorlock_core::Client`]:
+//! For programs with their own loop around [`quorlock_core::CoreClient`]:
 //! * [`Sockets`] are sockets in memory. Their clock jumps, so tests do not wait.
 //! * [`try_loop`] finds the usual mistakes in such a loop.
 //!
 //! # What differs from a real server
 //! * An expired key is removed only when a command uses it or its memory is needed. `DBSIZE` does not count such keys.
 //! * A request must be an array of bulk strings, and every line must end with CR LF. Inline commands are a protocol error.
-//! * `INFO server` has the additional field `quorlock_first_incarnation`, see [`Config::first_incarnation`].
+//! * `INFO server` has the additional field `quorlock_first_incarnation`, see [`ServerConfig::first_incarnation`].
 //! * `SUBSCRIBE` needs RESP3.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
 //!   before.
@@ -31,7 +31,7 @@
 //!   [`let_replicas_lag`](Node::let_replicas_lag).
 //! * A node of a cluster learns the owners of the slots from its caller, by [`set_cluster`](Node::set_cluster).
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
-//! * The default [`Limits`] are lower than those of a server.
+//! * The default [`ServerLimits`] are lower than those of a server.
 
 mod channels;
 mod cluster;
@@ -54,13 +54,13 @@ mod time;
 mod trial;
 
 pub use cluster::ClusterView;
-pub use config::{Config, Limits, RunId};
+pub use config::{Incarnation, ServerConfig, ServerLimits};
 pub use host::{Look, Snapshot};
 pub use memory::{CallError, MemoryConnection, MemoryNode};
-pub use node::{Keys, Node, Progress, TooManyConnections};
+pub use node::{Node, Progress, StoredKeys, TooManyConnections};
 pub use replicas::Offset;
 pub use server::Server;
 pub use session::ConnectionId;
 pub use sockets::{News, Sockets};
 pub use time::ServerTime;
-pub use trial::{Mistake, Task, try_loop};
+pub use trial::{Mistake, Trial, try_loop};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
-use quorlock_resp::{DecodeError, Decoder, Frame, Limits, encode};
+use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, encode};
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::node::{Node, Progress, TooManyConnections};
 use crate::outbox::lock;
 use crate::session::ConnectionId;
@@ -17,10 +17,10 @@ use crate::time::ServerTime;
 ///
 /// ```
 /// use core::time::Duration;
-/// use quorlock_embedded::{Config, MemoryNode, ServerTime};
+/// use quorlock_embedded::{ServerConfig, MemoryNode, ServerTime};
 /// use quorlock_resp::Value;
 ///
-/// let node = MemoryNode::new(Config::default(), ServerTime::from_micros(1_700_000_000_000_000));
+/// let node = MemoryNode::new(ServerConfig::default(), ServerTime::from_micros(1_700_000_000_000_000));
 /// let mut connection = node.connect()?;
 /// connection.call(&[b"SET", b"lock", b"owner", b"NX", b"PX", b"1000"])?;
 /// node.advance(Duration::from_millis(400));
@@ -53,7 +53,7 @@ impl MemoryState {
 impl MemoryNode {
     /// A node without keys, whose clock shows `now`.
     #[must_use]
-    pub fn new(config: Config, now: ServerTime) -> Self {
+    pub fn new(config: ServerConfig, now: ServerTime) -> Self {
         Self {
             shared: Arc::new(Mutex::new(MemoryState {
                 node: Node::new(config, now),
@@ -83,11 +83,11 @@ impl MemoryNode {
     /// Opens a connection.
     ///
     /// # Errors
-    /// There are already [`Limits::connections`](crate::Limits::connections) connections.
+    /// There are already [`ServerLimits::connections`](crate::ServerLimits::connections) connections.
     pub fn connect(&self) -> Result<MemoryConnection, TooManyConnections> {
         let id = lock(&self.shared).node.connect()?;
         Ok(MemoryConnection {
-            decoder: Decoder::new(Limits::DEFAULT),
+            decoder: Decoder::new(DecodeLimits::DEFAULT),
             id,
             input: BytesMut::new(),
             output: BytesMut::new(),

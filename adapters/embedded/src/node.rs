@@ -8,7 +8,7 @@ use quorlock_resp::encode;
 use crate::channels::Channels;
 use crate::cluster::ClusterView;
 use crate::command::{self, Call};
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::replicas::{PendingWait, ReplicaProgress};
 use crate::reply::Response;
 use crate::request::Bounds;
@@ -27,10 +27,10 @@ use crate::time::ServerTime;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use quorlock_embedded::{Config, Node, ServerTime};
+/// use quorlock_embedded::{ServerConfig, Node, ServerTime};
 ///
 /// let now = ServerTime::from_micros(1_700_000_000_000_000);
-/// let mut node = Node::new(Config::default(), now);
+/// let mut node = Node::new(ServerConfig::default(), now);
 /// let connection = node.connect()?;
 /// let mut input = BytesMut::from("*1\r\n$4\r\nPING\r\n");
 /// let mut output = BytesMut::new();
@@ -58,7 +58,7 @@ pub(crate) struct World {
     pub(crate) channels: Channels,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<ClusterView>,
-    pub(crate) config: Config,
+    pub(crate) config: ServerConfig,
     pub(crate) replication: ReplicaProgress,
     pub(crate) scripts: Loaded,
     pub(crate) started: ServerTime,
@@ -84,7 +84,7 @@ impl World {
 
 /// Whether a node keeps its keys when it restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys {
+pub enum StoredKeys {
     /// The node keeps them, like a server that writes each command to its disk.
     Kept,
     /// The node loses them, like a server that writes nothing to its disk.
@@ -94,7 +94,7 @@ pub enum Keys {
 /// Why [`Node::handle_input`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The output has reached [`Limits::output`](crate::Limits::output). Take it and call again; more input is not needed.
+    /// The output has reached [`ServerLimits::output`](crate::ServerLimits::output). Take it and call again; more input is not needed.
     Full,
     /// All complete requests are answered.
     Idle,
@@ -117,7 +117,7 @@ impl TooManyConnections {
 impl Node {
     /// A node without keys that was started at `now`.
     #[must_use]
-    pub fn new(config: Config, now: ServerTime) -> Self {
+    pub fn new(config: ServerConfig, now: ServerTime) -> Self {
         Self {
             closed: VecDeque::new(),
             next_id: ConnectionId::FIRST,
@@ -141,8 +141,8 @@ impl Node {
     /// [`poll_closed`](Self::poll_closed) does not report the connections that end. The caller must close them and forget
     /// their ids, because new connections get the same ids. The node still knows its cluster, because a server stores that
     /// in a file.
-    pub fn restart(&mut self, now: ServerTime, keys: Keys) {
-        let config = Config {
+    pub fn restart(&mut self, now: ServerTime, keys: StoredKeys) {
+        let config = ServerConfig {
             first_incarnation: false,
             run_id: self.world.config.run_id.next(),
             ..self.world.config.clone()
@@ -150,7 +150,7 @@ impl Node {
         let earlier = core::mem::replace(self, Self::new(config, now));
         self.world.replication = earlier.world.replication.restarted();
         self.world.cluster = earlier.world.cluster;
-        if keys == Keys::Kept {
+        if keys == StoredKeys::Kept {
             self.world.store = earlier.world.store;
         }
     }
@@ -158,7 +158,7 @@ impl Node {
     /// Opens a connection.
     ///
     /// # Errors
-    /// There are already [`Limits::connections`](crate::Limits::connections) connections.
+    /// There are already [`ServerLimits::connections`](crate::ServerLimits::connections) connections.
     pub fn connect(&mut self) -> Result<ConnectionId, TooManyConnections> {
         let limit = self.world.config.limits.connections;
         if self.sessions.len() >= limit {
@@ -213,7 +213,7 @@ impl Node {
 
     /// The next messages for a connection that subscribes to a channel. Call it after every input, and write the bytes after
     /// everything that the node has sent on that connection before. If a client does not read its messages, the node closes
-    /// the connection at [`Limits::output`](crate::Limits::output).
+    /// the connection at [`ServerLimits::output`](crate::ServerLimits::output).
     pub fn poll_push(&mut self) -> Option<(ConnectionId, BytesMut)> {
         while let Some(connection) = self.told.pop_first() {
             let session = self.sessions.get_mut(&connection);

@@ -5,7 +5,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::config::Limits;
+use crate::config::ServerLimits;
 use crate::reply::Failure;
 
 /// The state of one connection's parser.
@@ -24,12 +24,12 @@ pub(crate) struct Parser {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    limits: Limits,
+    limits: ServerLimits,
     authenticated: bool,
 }
 
 impl Bounds {
-    pub(crate) fn new(limits: Limits, authenticated: bool) -> Self {
+    pub(crate) fn new(limits: ServerLimits, authenticated: bool) -> Self {
         Self {
             limits,
             authenticated,
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     const OPEN: Bounds = Bounds {
-        limits: Limits::DEFAULT,
+        limits: ServerLimits::DEFAULT,
         authenticated: true,
     };
 
@@ -278,9 +278,9 @@ mod tests {
         );
         assert_eq!(parse_all(b"*10\r\n$16384\r\n", closed), Ok(Vec::new()));
 
-        let limits = Limits {
+        let limits = ServerLimits {
             request: 5,
-            ..Limits::DEFAULT
+            ..ServerLimits::DEFAULT
         };
         let bytes = b"*2\r\n$3\r\nabc\r\n$3\r\n";
         let small = Bounds {

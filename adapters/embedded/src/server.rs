@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::host::Look;
 use crate::node::{Node, Progress, TooManyConnections};
 use crate::outbox::{Outbox, lock};
@@ -21,9 +21,9 @@ use crate::time::ServerTime;
 ///
 /// ```
 /// use std::io::{Read, Write};
-/// use quorlock_embedded::{Config, Server};
+/// use quorlock_embedded::{ServerConfig, Server};
 ///
-/// let server = Server::start(Config::default(), "127.0.0.1:0")?;
+/// let server = Server::start(ServerConfig::default(), "127.0.0.1:0")?;
 /// let mut client = std::net::TcpStream::connect(server.address())?;
 /// client.write_all(b"*1\r\n$4\r\nPING\r\n")?;
 /// let mut reply = [0; 7];
@@ -44,7 +44,7 @@ struct ServerState {
     node: Node,
     /// The outboxes of all open connections. An outbox can also close its connection.
     outboxes: BTreeMap<ConnectionId, Arc<Outbox>>,
-    /// The value of [`Limits::output`](crate::Limits::output).
+    /// The value of [`ServerLimits::output`](crate::ServerLimits::output).
     output: usize,
     stopping: bool,
     /// The node answers nothing at the moment.
@@ -66,7 +66,7 @@ impl Server {
     ///
     /// # Errors
     /// The address is in use, or is not a loopback address. For a whole network, use a real server.
-    pub fn start(config: Config, address: impl ToSocketAddrs) -> io::Result<Self> {
+    pub fn start(config: ServerConfig, address: impl ToSocketAddrs) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         let address = listener.local_addr()?;
         if !address.ip().is_loopback() {

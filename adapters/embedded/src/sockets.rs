@@ -7,7 +7,7 @@ use std::io;
 use bytes::BytesMut;
 use quorlock_core::{Conn, Instant};
 
-use crate::config::{Config, RunId};
+use crate::config::{Incarnation, ServerConfig};
 use crate::memory::{MemoryConnection, MemoryNode};
 use crate::time::ServerTime;
 
@@ -17,7 +17,7 @@ const LATENCY: Duration = Duration::from_micros(100);
 /// covers partial reads and writes.
 const ROOM: usize = 1_000;
 
-/// The connections of one [`Client`](quorlock_core::Client) to nodes in memory, and its clock. The clock jumps to the time
+/// The connections of one [`CoreClient`](quorlock_core::CoreClient) to nodes in memory, and its clock. The clock jumps to the time
 /// of the next event.
 ///
 /// Replies arrive in pieces, and writes are accepted in part, as on real sockets. The first page of `quorlock_core` has a
@@ -55,9 +55,9 @@ impl Sockets {
     pub fn new(nodes: u32) -> Self {
         let start = ServerTime::from_micros(1_700_000_000_000_000);
         let node = |index: u32| {
-            let run_id = RunId::from_seed(index.into());
-            let config = Config::default();
-            MemoryNode::new(Config { run_id, ..config }, start)
+            let run_id = Incarnation::from_seed(index.into());
+            let config = ServerConfig::default();
+            MemoryNode::new(ServerConfig { run_id, ..config }, start)
         };
         Self {
             nodes: (0..nodes).map(node).collect(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::config::Limits;
+use crate::config::ServerLimits;
 use crate::reply::Failure;
 use crate::time::ServerTime;
 
@@ -48,7 +48,7 @@ impl Data {
         }
     }
 
-    /// The memory that the value counts for in [`Limits::memory`](crate::Limits::memory).
+    /// The memory that the value counts for in [`ServerLimits::memory`](crate::ServerLimits::memory).
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::List(elements) => elements
@@ -103,11 +103,11 @@ pub(crate) struct Store {
     changed: bool,
     /// The memory of all entries.
     used: usize,
-    limits: Limits,
+    limits: ServerLimits,
 }
 
 impl Store {
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: ServerLimits) -> Self {
         Self {
             entries: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -273,7 +273,7 @@ impl Store {
             .map(|(key, _)| &key.name)
     }
 
-    /// The memory that counts for [`Limits::memory`], including that of expired keys.
+    /// The memory that counts for [`ServerLimits::memory`], including that of expired keys.
     pub(crate) fn used(&self) -> usize {
         self.used
     }
@@ -363,10 +363,10 @@ mod tests {
 
     use super::*;
 
-    const SMALL: Limits = Limits {
+    const SMALL: ServerLimits = ServerLimits {
         keys: 2,
         memory: 1_000,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     };
 
     fn at(millis: u64) -> ServerTime {
@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn a_key_lives_in_the_millisecond_of_its_deadline() {
-        let mut store = Store::new(Limits::DEFAULT);
+        let mut store = Store::new(ServerLimits::DEFAULT);
         store
             .insert(&key("k"), text("v"), Expiry::At(10), at(0))
             .unwrap();
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_key_nobody_asked_for_is_back_when_the_clock_steps_back() {
-        let mut store = Store::new(Limits::DEFAULT);
+        let mut store = Store::new(ServerLimits::DEFAULT);
         store
             .insert(&key("k"), text("v"), Expiry::At(10), at(0))
             .unwrap();
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn databases_are_apart() {
-        let mut store = Store::new(Limits::DEFAULT);
+        let mut store = Store::new(ServerLimits::DEFAULT);
         let name = Bytes::from_static(b"k");
         for database in 0..3 {
             let value = Data::String(Bytes::from(vec![database]));

@@ -1,4 +1,4 @@
-//! Tests a loop around [`quorlock_core::Client`] for the usual mistakes, over real sockets.
+//! Tests a loop around [`quorlock_core::CoreClient`] for the usual mistakes, over real sockets.
 
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -9,13 +9,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::config::{Config, RunId};
+use crate::config::{Incarnation, ServerConfig};
 use crate::server::Server;
 
 /// What the tested loop must do: acquire one lock, hold it, release it, and end.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Task {
+pub struct Trial {
     /// The addresses of the nodes.
     pub nodes: Vec<SocketAddr>,
     /// The key of the lock.
@@ -70,11 +70,11 @@ const SLACK: Duration = Duration::from_millis(500);
 /// renew in time, connect again after a connection was closed, not wait for one frozen node of three, and release at once.
 /// This takes about 6 seconds.
 ///
-/// `run` must carry out a [`Task`] from beginning to end. It may do so in another process.
+/// `run` must carry out a [`Trial`] from beginning to end. It may do so in another process.
 ///
 /// # Errors
 /// The first mistake.
-pub fn try_loop(mut run: impl FnMut(&Task) -> io::Result<()>) -> Result<(), Mistake> {
+pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
     let first = try_once(&mut run, 1, SHORT, |_| {})?;
     let second = try_once(&mut run, 1, SHORT, |_| {})?;
     let client = |owner: &Bytes| {
@@ -121,18 +121,18 @@ impl Seen {
 
 /// Runs the loop once. `trouble` is called when the first node has the lock.
 fn try_once(
-    run: &mut impl FnMut(&Task) -> io::Result<()>,
+    run: &mut impl FnMut(&Trial) -> io::Result<()>,
     nodes: u64,
     hold: Duration,
     trouble: impl FnOnce(&[Server]) + Send,
 ) -> Result<Seen, Mistake> {
     let start = |index| {
-        let run_id = RunId::from_seed(index);
-        let config = Config::default();
-        Server::start(Config { run_id, ..config }, "127.0.0.1:0")
+        let run_id = Incarnation::from_seed(index);
+        let config = ServerConfig::default();
+        Server::start(ServerConfig { run_id, ..config }, "127.0.0.1:0")
     };
     let servers = (0..nodes).map(start).collect::<io::Result<Vec<_>>>()?;
-    let task = Task {
+    let task = Trial {
         nodes: servers.iter().map(Server::address).collect(),
         key: "trial".into(),
         lease: LEASE,

@@ -6,7 +6,7 @@ use quorlock_core::{
     Endpoint,
     server::{HashSlot, script},
 };
-use quorlock_embedded::{ClusterView, Config, ConnectionId, Node, ServerTime};
+use quorlock_embedded::{ClusterView, ConnectionId, Node, ServerConfig, ServerTime};
 use quorlock_resp::encode;
 
 /// In slot 12,182.
@@ -32,7 +32,7 @@ impl Peer {
     fn pair() -> [Self; 2] {
         let endpoints = endpoints();
         endpoints.clone().map(|me| {
-            let mut node = Node::new(Config::default(), NOW);
+            let mut node = Node::new(ServerConfig::default(), NOW);
             let mut view = ClusterView::new(me);
             view.assign(0..=8_191, &endpoints[0]);
             view.assign(8_192..=u16::MAX, &endpoints[1]);
@@ -223,7 +223,7 @@ fn another_node_takes_the_place_of_one() {
         Some(&new)
     );
     assert_eq!(first.ask("GET foo"), "-MOVED 12182 ::1:7005\r\n");
-    first.node.restart(NOW, quorlock_embedded::Keys::Lost);
+    first.node.restart(NOW, quorlock_embedded::StoredKeys::Lost);
     first.connection = first.node.connect().unwrap();
     assert_eq!(
         first.ask("GET foo"),
@@ -276,7 +276,7 @@ fn a_script_stays_on_its_node() {
 
 #[test]
 fn a_slot_that_nobody_has_is_not_served() {
-    let mut node = Node::new(Config::default(), NOW);
+    let mut node = Node::new(ServerConfig::default(), NOW);
     let connection = node.connect().unwrap();
     let mut lone = Peer { node, connection };
     let disabled = "-ERR This instance has cluster support disabled\r\n";

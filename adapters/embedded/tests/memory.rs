@@ -6,16 +6,16 @@ use core::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::{ACQUIRE, ARM, EXTEND, RELEASE, Script};
 use quorlock_embedded::{
-    CallError, Config, Limits, MemoryConnection, MemoryNode, Node, Progress, ServerTime,
-    TooManyConnections,
+    CallError, MemoryConnection, MemoryNode, Node, Progress, ServerConfig, ServerLimits,
+    ServerTime, TooManyConnections,
 };
 
 const NOW: ServerTime = ServerTime::from_micros(1_700_000_000_000_000);
 
-fn node(limits: Limits) -> MemoryNode {
-    let config = Config {
+fn node(limits: ServerLimits) -> MemoryNode {
+    let config = ServerConfig {
         limits,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     MemoryNode::new(config, NOW)
 }
@@ -41,7 +41,7 @@ fn reply(connection: &mut MemoryConnection, words: &[&[u8]]) -> Vec<u8> {
 
 #[test]
 fn a_number_that_is_too_large_for_the_clock_ends_no_node() {
-    let node = node(Limits::DEFAULT);
+    let node = node(ServerLimits::DEFAULT);
     let mut connection = node.connect().unwrap();
     let most = i64::MAX.to_string();
     let reply = script(&mut connection, ARM, &[b"run", most.as_bytes()]);
@@ -51,7 +51,7 @@ fn a_number_that_is_too_large_for_the_clock_ends_no_node() {
 
 #[test]
 fn a_lock_is_taken_held_extended_and_released() {
-    let node = node(Limits::DEFAULT);
+    let node = node(ServerLimits::DEFAULT);
     let mut one = node.connect().unwrap();
     let mut other = node.connect().unwrap();
 
@@ -78,7 +78,7 @@ fn a_lock_is_taken_held_extended_and_released() {
 
 #[test]
 fn a_call_without_a_reply_says_why() {
-    let node = node(Limits::DEFAULT);
+    let node = node(ServerLimits::DEFAULT);
     let mut connection = node.connect().unwrap();
     connection.send(b"*2\r\n$4\r\nECHO\r\n$100\r\n");
     assert_eq!(connection.call(&[b"PING"]), Err(CallError::Unfinished));
@@ -97,10 +97,10 @@ fn a_call_without_a_reply_says_why() {
 
 #[test]
 fn every_limit_has_its_answer() {
-    let limits = Limits {
+    let limits = ServerLimits {
         connections: 1,
         keys: 1,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     };
     let node = node(limits);
     let mut connection = node.connect().unwrap();
@@ -119,9 +119,9 @@ fn every_limit_has_its_answer() {
 
 #[test]
 fn a_password_is_asked_for_before_anything_is_done() {
-    let config = Config {
+    let config = ServerConfig {
         password: Some(Bytes::from_static(b"secret")),
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let node = MemoryNode::new(config, NOW);
     let mut connection = node.connect().unwrap();
@@ -140,13 +140,13 @@ fn a_password_is_asked_for_before_anything_is_done() {
 
 #[test]
 fn input_waits_when_the_output_is_full() {
-    let limits = Limits {
+    let limits = ServerLimits {
         output: 10,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     };
-    let config = Config {
+    let config = ServerConfig {
         limits,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let mut node = Node::new(config, NOW);
     let connection = node.connect().unwrap();
@@ -182,7 +182,7 @@ fn no_bytes_break_it() {
         b"*1\r\n$4\r\nQUIT\r\n",
         b"PING\r\n",
     ];
-    let node = node(Limits::DEFAULT);
+    let node = node(ServerLimits::DEFAULT);
     // Xorshift (Marsaglia 2003) with a fixed seed, so that a failure repeats.
     let mut state = 0x2545_f491_u32;
     let mut random = move |below: usize| {
@@ -214,9 +214,9 @@ fn no_bytes_break_it() {
 
 #[test]
 fn replicas_are_as_many_as_the_node_is_told() {
-    let config = Config {
+    let config = ServerConfig {
         replicas: 2,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let node = MemoryNode::new(config, NOW);
     let mut connection = node.connect().unwrap();

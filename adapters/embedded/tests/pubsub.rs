@@ -7,7 +7,9 @@ use std::net::TcpStream;
 use std::thread;
 
 use bytes::BytesMut;
-use quorlock_embedded::{Config, Limits, MemoryConnection, MemoryNode, Server, ServerTime};
+use quorlock_embedded::{
+    MemoryConnection, MemoryNode, Server, ServerConfig, ServerLimits, ServerTime,
+};
 use quorlock_resp::encode;
 
 const LISTENING: &[u8] = b">3\r\n$9\r\nsubscribe\r\n$2\r\nch\r\n:1\r\n";
@@ -15,7 +17,7 @@ const MESSAGE: &[u8] = b">3\r\n$7\r\nmessage\r\n$2\r\nch\r\n$2\r\nhi\r\n";
 
 fn node() -> MemoryNode {
     MemoryNode::new(
-        Config::default(),
+        ServerConfig::default(),
         ServerTime::from_micros(1_700_000_000_000_000),
     )
 }
@@ -118,13 +120,13 @@ fn listening_has_its_limits() {
         said(&mut old, &[b"SUBSCRIBE", b"ch"])
             .starts_with(b"-ERR this node has subscriptions in RESP3 only")
     );
-    let config = Config {
-        limits: Limits {
+    let config = ServerConfig {
+        limits: ServerLimits {
             channels: 1,
             output: 100,
-            ..Limits::DEFAULT
+            ..ServerLimits::DEFAULT
         },
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let node = MemoryNode::new(config, ServerTime::from_micros(0));
     let mut one = connect(&node);
@@ -134,7 +136,7 @@ fn listening_has_its_limits() {
 
 #[test]
 fn over_a_socket_a_waiting_reader_is_told() {
-    let server = Server::start(Config::default(), "127.0.0.1:0").unwrap();
+    let server = Server::start(ServerConfig::default(), "127.0.0.1:0").unwrap();
     let mut listener = TcpStream::connect(server.address()).unwrap();
     listener
         .set_read_timeout(Some(Duration::from_secs(10)))
@@ -165,7 +167,7 @@ fn over_a_socket_a_waiting_reader_is_told() {
 
 #[test]
 fn a_listener_that_does_not_read_holds_up_nobody_and_is_cut_off() {
-    let server = Server::start(Config::default(), "127.0.0.1:0").unwrap();
+    let server = Server::start(ServerConfig::default(), "127.0.0.1:0").unwrap();
     let mut listener = TcpStream::connect(server.address()).unwrap();
     listener.write_all(&request(&[b"HELLO", b"3"])).unwrap();
     listener

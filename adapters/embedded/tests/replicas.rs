@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use bytes::BytesMut;
 use quorlock_core::server::script::ACQUIRE;
-use quorlock_embedded::{Config, ConnectionId, Keys, Node, Progress, ServerTime};
+use quorlock_embedded::{ConnectionId, Node, Progress, ServerConfig, ServerTime, StoredKeys};
 use quorlock_resp::encode;
 
 const NOW: ServerTime = ServerTime::from_micros(1_700_000_000_000_000);
@@ -16,9 +16,9 @@ const WAIT: &[&[u8]] = &[b"WAIT", b"1", b"100"];
 
 /// A node with this many replicas that lag.
 fn node(replicas: u8) -> Node {
-    let config = Config {
+    let config = ServerConfig {
         replicas,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let mut node = Node::new(config, NOW);
     node.let_replicas_lag();
@@ -244,7 +244,7 @@ fn who_waits_can_be_killed_and_can_leave() {
 /// after a restart, the replicas need all changes again, even if the node has kept its keys
 #[test]
 fn a_restart_begins_with_replicas_that_have_heard_nothing() {
-    for keys in [Keys::Kept, Keys::Lost] {
+    for keys in [StoredKeys::Kept, StoredKeys::Lost] {
         let mut node = node(1);
         let mut peer = Peer::of(&mut node);
         assert_eq!(peer.send(&mut node, NOW, &[SET, SET]).0, Progress::Idle);

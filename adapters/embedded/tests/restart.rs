@@ -5,16 +5,18 @@ use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::RELEASE;
-use quorlock_embedded::{Config, ConnectionId, Keys, Look, Node, Progress, RunId, ServerTime};
+use quorlock_embedded::{
+    ConnectionId, Incarnation, Look, Node, Progress, ServerConfig, ServerTime, StoredKeys,
+};
 use quorlock_resp::encode;
 
 const NOW: ServerTime = ServerTime::from_micros(1_700_000_000_000_000);
 
 fn node() -> (Node, ConnectionId) {
-    let config = Config {
+    let config = ServerConfig {
         password: Some("secret".into()),
-        run_id: RunId::from_seed(1),
-        ..Config::default()
+        run_id: Incarnation::from_seed(1),
+        ..ServerConfig::default()
     };
     let mut node = Node::new(config, NOW);
     let connection = login(&mut node);
@@ -54,7 +56,7 @@ fn a_restart_begins_another_life() {
     assert_eq!(info(&mut node, connection, "uptime_in_seconds"), "5");
     let mut lives = vec![info(&mut node, connection, "run_id")];
     for second in [3, 4] {
-        node.restart(NOW.after(Duration::from_secs(second)), Keys::Lost);
+        node.restart(NOW.after(Duration::from_secs(second)), StoredKeys::Lost);
         assert!(!node.is_open(connection));
         assert_eq!(node.poll_closed(), None);
         let connection = login(&mut node);
@@ -73,9 +75,9 @@ fn a_restart_begins_another_life() {
 
 #[test]
 fn a_node_made_for_clients_that_knew_another_says_so() {
-    let config = Config {
+    let config = ServerConfig {
         first_incarnation: false,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     let mut node = Node::new(config, NOW);
     let connection = node.connect().unwrap();
@@ -87,7 +89,10 @@ fn a_node_made_for_clients_that_knew_another_says_so() {
 
 #[test]
 fn keys_outlive_a_restart_where_they_are_kept_and_scripts_never() {
-    for (keys, found) in [(Keys::Kept, "$1\r\nv\r\n"), (Keys::Lost, "$-1\r\n")] {
+    for (keys, found) in [
+        (StoredKeys::Kept, "$1\r\nv\r\n"),
+        (StoredKeys::Lost, "$-1\r\n"),
+    ] {
         let (mut node, connection) = node();
         let load: [&[u8]; 3] = [b"SCRIPT", b"LOAD", RELEASE.text.as_bytes()];
         assert!(call(&mut node, connection, &load).starts_with("$40\r\n"));
@@ -114,7 +119,7 @@ fn a_snapshot_brings_back_the_keys_of_its_time() {
     }
     let [key, other] = [&b"k"[..], b"other"].map(Bytes::from_static);
     assert_eq!(node.look(NOW, &key).and_then(|look| look.expires), None);
-    node.restart(NOW, Keys::Lost);
+    node.restart(NOW, StoredKeys::Lost);
     assert_eq!(node.look(NOW, &key), None);
     node.restore(&snapshot);
     let last_millisecond = NOW.as_millis() + 6_000;

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::{ACQUIRE, RELEASE};
-use quorlock_embedded::{Config, Limits, Server};
+use quorlock_embedded::{Server, ServerConfig, ServerLimits};
 use quorlock_resp::{Decoder, Frame, Value, encode};
 
 struct Client {
@@ -27,7 +27,7 @@ impl Client {
             .set_read_timeout(Some(Duration::from_secs(10)))
             .unwrap();
         Self {
-            decoder: Decoder::new(quorlock_resp::Limits::DEFAULT),
+            decoder: Decoder::new(quorlock_resp::DecodeLimits::DEFAULT),
             input: BytesMut::new(),
             stream,
         }
@@ -57,10 +57,10 @@ impl Client {
     }
 }
 
-fn start(limits: Limits) -> Server {
-    let config = Config {
+fn start(limits: ServerLimits) -> Server {
+    let config = ServerConfig {
         limits,
-        ..Config::default()
+        ..ServerConfig::default()
     };
     Server::start(config, "127.0.0.1:0").unwrap()
 }
@@ -69,7 +69,7 @@ fn start(limits: Limits) -> Server {
 fn many_clients_exclude_each_other() {
     const CLIENTS: usize = 8;
     const ROUNDS: usize = 50;
-    let server = start(Limits::DEFAULT);
+    let server = start(ServerLimits::DEFAULT);
     let (inside, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
     thread::scope(|scope| {
         for owner in 0..CLIENTS {
@@ -121,7 +121,7 @@ fn many_clients_exclude_each_other() {
 
 #[test]
 fn a_killed_connection_ends_and_its_last_words_are_not_heard() {
-    let server = start(Limits::DEFAULT);
+    let server = start(ServerLimits::DEFAULT);
     let mut victim = Client::connect(server.address());
     let reply = victim.call(&[b"CLIENT", b"ID"]);
     let Value::Integer(id) = reply.value() else {
@@ -143,7 +143,7 @@ fn a_killed_connection_ends_and_its_last_words_are_not_heard() {
 
 #[test]
 fn quit_is_answered_before_the_end() {
-    let server = start(Limits::DEFAULT);
+    let server = start(ServerLimits::DEFAULT);
     let mut client = Client::connect(server.address());
     assert_eq!(client.call(&[b"QUIT"]).bytes(), b"+OK\r\n");
     assert!(client.receive().is_none());
@@ -151,9 +151,9 @@ fn quit_is_answered_before_the_end() {
 
 #[test]
 fn a_client_too_many_is_told_so() {
-    let server = start(Limits {
+    let server = start(ServerLimits {
         connections: 1,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     });
     let mut first = Client::connect(server.address());
     assert_eq!(first.call(&[b"PING"]).bytes(), b"+PONG\r\n");
@@ -178,7 +178,7 @@ fn a_client_too_many_is_told_so() {
 
 #[test]
 fn a_client_that_does_not_read_holds_up_nobody() {
-    let server = start(Limits::DEFAULT);
+    let server = start(ServerLimits::DEFAULT);
     let mut deaf = TcpStream::connect(server.address()).unwrap();
     deaf.set_write_timeout(Some(Duration::from_millis(200)))
         .unwrap();
@@ -194,9 +194,9 @@ fn a_client_that_does_not_read_holds_up_nobody() {
 #[test]
 fn a_frozen_server_executes_nothing() {
     // so the server executes one request at a time
-    let server = start(Limits {
+    let server = start(ServerLimits {
         output: 1,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     });
     let mut requests = BytesMut::new();
     for number in 1..=10_000_u32 {
@@ -223,9 +223,9 @@ fn a_frozen_server_executes_nothing() {
 
 #[test]
 fn stopping_does_not_wait_for_a_client_that_does_not_read_its_last_replies() {
-    let server = start(Limits {
+    let server = start(ServerLimits {
         output: usize::MAX,
-        ..Limits::DEFAULT
+        ..ServerLimits::DEFAULT
     });
     let mut client = Client::connect(server.address());
     client.call(&[b"SET", b"k", &b"x".repeat(1 << 20)]);
@@ -254,7 +254,7 @@ fn stopping_does_not_wait_for_a_client_that_does_not_read_its_last_replies() {
 
 #[test]
 fn stopping_ends_every_connection_and_frees_the_port() {
-    let server = start(Limits::DEFAULT);
+    let server = start(ServerLimits::DEFAULT);
     let address = server.address();
     let mut clients: Vec<Client> = (0..5).map(|_| Client::connect(address)).collect();
     for client in &mut clients {
@@ -272,7 +272,7 @@ fn stopping_ends_every_connection_and_frees_the_port() {
 
 #[test]
 fn only_loopback_is_served() {
-    let error = Server::start(Config::default(), "0.0.0.0:0").unwrap_err();
+    let error = Server::start(ServerConfig::default(), "0.0.0.0:0").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     assert!(error.to_string().contains("0.0.0.0:"), "{error}");
 }

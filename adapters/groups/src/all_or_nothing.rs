@@ -52,20 +52,20 @@ const MOST_REFUSALS: u32 = 8;
 /// ```
 /// use core::time::Duration;
 /// use quorlock_core::{Instant, Wait};
-/// use quorlock_groups::{AllOrNothing, NextStep, Refused};
+/// use quorlock_groups::{AllOrNothing, PartStep, Refused};
 ///
 /// let (now, patience) = (Instant::ORIGIN, Duration::from_secs(1));
 /// let mut locks = AllOrNothing::new(now, 2, Wait::Forever, patience, 7);
-/// assert_eq!(locks.poll_step(), Some(NextStep::Ask { part: 0, wait: Wait::Try }));
-/// assert_eq!(locks.poll_step(), Some(NextStep::Ask { part: 1, wait: Wait::Try }));
+/// assert_eq!(locks.poll_step(), Some(PartStep::Ask { part: 0, wait: Wait::Try }));
+/// assert_eq!(locks.poll_step(), Some(PartStep::Ask { part: 1, wait: Wait::Try }));
 /// locks.handle_granted(now, 0);
 /// locks.handle_refused(now, 1, Refused::ForNow);
-/// assert_eq!(locks.poll_step(), Some(NextStep::GiveBack { part: 0 }));
-/// assert_eq!(locks.poll_step(), Some(NextStep::Ask { part: 1, wait: Wait::Forever }));
+/// assert_eq!(locks.poll_step(), Some(PartStep::GiveBack { part: 0 }));
+/// assert_eq!(locks.poll_step(), Some(PartStep::Ask { part: 1, wait: Wait::Forever }));
 /// locks.handle_granted(now, 1);
-/// assert_eq!(locks.poll_step(), Some(NextStep::Ask { part: 0, wait: Wait::Try }));
+/// assert_eq!(locks.poll_step(), Some(PartStep::Ask { part: 0, wait: Wait::Try }));
 /// locks.handle_granted(now, 0);
-/// assert_eq!(locks.poll_step(), Some(NextStep::Acquired));
+/// assert_eq!(locks.poll_step(), Some(PartStep::Acquired));
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AllOrNothing {
@@ -77,13 +77,13 @@ pub struct AllOrNothing {
     phase: OverallState,
     /// How many times all parts were released.
     retreats: u32,
-    steps: VecDeque<NextStep>,
+    steps: VecDeque<PartStep>,
     now: Instant,
 }
 
 /// What the caller of [`AllOrNothing`] has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum NextStep {
+pub enum PartStep {
     /// All parts are granted. This is the last step.
     Acquired,
     /// Ask for this part.
@@ -173,7 +173,7 @@ impl AllOrNothing {
         self.gather();
     }
 
-    /// A part was refused, or a granted part was lost. This does nothing after [`NextStep::Acquired`].
+    /// A part was refused, or a granted part was lost. This does nothing after [`PartStep::Acquired`].
     pub fn handle_refused(&mut self, now: Instant, part: usize, refused: Refused) {
         self.advance(now);
         if self.phase == OverallState::Over || self.standing(part) == Standing::Idle {
@@ -203,7 +203,7 @@ impl AllOrNothing {
                 }
             }
             OverallState::Pausing { part, .. } if self.is_late() => {
-                self.end(NextStep::Failed { part });
+                self.end(PartStep::Failed { part });
             }
             OverallState::Pausing { part, .. } => self.wait_for(part),
             OverallState::Over | OverallState::Waiting { .. } => {}
@@ -211,7 +211,7 @@ impl AllOrNothing {
     }
 
     /// The next thing to do.
-    pub fn poll_step(&mut self) -> Option<NextStep> {
+    pub fn poll_step(&mut self) -> Option<PartStep> {
         self.steps.pop_front()
     }
 
@@ -254,7 +254,7 @@ impl AllOrNothing {
     /// Tries all parts that are neither held nor requested. If there are none, all parts are held.
     fn gather(&mut self) {
         if self.parts.iter().all(|it| *it == Standing::Granted) {
-            self.end(NextStep::Acquired);
+            self.end(PartStep::Acquired);
             return;
         }
         if !matches!(self.phase, OverallState::Gathering { .. }) {
@@ -278,7 +278,7 @@ impl AllOrNothing {
 
     fn ask(&mut self, part: usize, wait: Wait) {
         self.set(part, Standing::Asked);
-        self.steps.push_back(NextStep::Ask { part, wait });
+        self.steps.push_back(PartStep::Ask { part, wait });
     }
 
     /// Releases all parts because this one was refused. Then waits for it, or fails.
@@ -286,11 +286,11 @@ impl AllOrNothing {
         for other in 0..self.parts.len() {
             if self.standing(other) != Standing::Idle {
                 self.set(other, Standing::Idle);
-                self.steps.push_back(NextStep::GiveBack { part: other });
+                self.steps.push_back(PartStep::GiveBack { part: other });
             }
         }
         if is_final || self.is_late() {
-            self.end(NextStep::Failed { part });
+            self.end(PartStep::Failed { part });
             return;
         }
         let until = self.now + self.pause();
@@ -332,7 +332,7 @@ impl AllOrNothing {
         Duration::from_nanos((mixed ^ (mixed >> 31)) % nanos.saturating_add(1).max(1))
     }
 
-    fn end(&mut self, last: NextStep) {
+    fn end(&mut self, last: PartStep) {
         self.phase = OverallState::Over;
         self.steps.push_back(last);
     }

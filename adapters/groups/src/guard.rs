@@ -199,7 +199,7 @@ impl Future for MultiLostFuture {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MultiRelease {
     /// The worst verdict of all parts.
-    pub verdict: Verdict,
+    pub verdict: Verdict<Instant>,
     /// The result of each part, in the order of the request.
     pub parts: Vec<Part<Release>>,
 }
@@ -215,7 +215,7 @@ impl MultiRelease {
 }
 
 /// The worse verdict. A lost part is worse than one that is not verified yet, because that one will be free.
-fn worse(one: Verdict, other: Verdict) -> Verdict {
+fn worse(one: Verdict<Instant>, other: Verdict<Instant>) -> Verdict<Instant> {
     match (one, other) {
         (Verdict::ExpiredEarlier, _) | (_, Verdict::ExpiredEarlier) => Verdict::ExpiredEarlier,
         (Verdict::Unverified { until }, Verdict::Unverified { until: others }) => {

@@ -15,7 +15,7 @@ mod request;
 mod semaphore;
 mod shards;
 
-pub use all_or_nothing::{AllOrNothing, NextStep, Refused};
+pub use all_or_nothing::{AllOrNothing, PartStep, Refused};
 pub use guard::{MultiGuard, MultiLostFuture, MultiRelease, Part};
 pub use placement::{Placement, PlacementError};
 pub use request::{MultiRequest, lock_across};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorlock_core::{Instant, Wait, server::HashSlot};
 use quorlock_driver::{AcquireError, Client, Guard, KeysError, Request, Runtime, Timer};
 
-use crate::all_or_nothing::{AllOrNothing, NextStep, Refused};
+use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
 
 /// How long granted parts are held while another part is not granted. If no node answers at all, a round takes longer.
@@ -243,11 +243,11 @@ impl PendingParts {
     /// Does what a step asks for. Returns the result after the last step.
     fn carry_out(
         &mut self,
-        step: NextStep,
+        step: PartStep,
         now: Instant,
     ) -> Option<Result<MultiGuard, AcquireError>> {
         match step {
-            NextStep::Acquired => {
+            PartStep::Acquired => {
                 let waited = self.waited();
                 let guards = self.parts.drain(..).filter_map(|part| match part.state {
                     PartState::Granted(guard) => Some(guard),
@@ -255,7 +255,7 @@ impl PendingParts {
                 });
                 Some(Ok(MultiGuard::new(guards.collect(), waited)))
             }
-            NextStep::Ask { part, wait } => {
+            PartStep::Ask { part, wait } => {
                 let part = self.parts.get_mut(part)?;
                 let request = part.request.clone();
                 part.state = PartState::Asked(match wait {
@@ -267,11 +267,11 @@ impl PendingParts {
                 });
                 None
             }
-            NextStep::Failed { part } => {
+            PartStep::Failed { part } => {
                 let waited = self.waited();
                 Some(Err(self.parts.get_mut(part)?.failed(waited)))
             }
-            NextStep::GiveBack { part } => {
+            PartStep::GiveBack { part } => {
                 self.parts.get_mut(part)?.state = PartState::Idle;
                 None
             }

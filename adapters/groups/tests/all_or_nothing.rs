@@ -12,7 +12,7 @@
 use core::time::Duration;
 
 use quorlock_core::{Instant, Wait};
-use quorlock_groups::{AllOrNothing, NextStep, Refused};
+use quorlock_groups::{AllOrNothing, PartStep, Refused};
 
 /// How long an acquisition waits for the answer to a try.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -25,20 +25,20 @@ fn locks(parts: usize, wait: Wait) -> AllOrNothing {
     AllOrNothing::new(at(0), parts, wait, PATIENCE, 1)
 }
 
-fn orders(locks: &mut AllOrNothing) -> Vec<NextStep> {
+fn orders(locks: &mut AllOrNothing) -> Vec<PartStep> {
     core::iter::from_fn(|| locks.poll_step()).collect()
 }
 
-const fn ask(part: usize, wait: Wait) -> NextStep {
-    NextStep::Ask { part, wait }
+const fn ask(part: usize, wait: Wait) -> PartStep {
+    PartStep::Ask { part, wait }
 }
 
-const fn give_back(part: usize) -> NextStep {
-    NextStep::GiveBack { part }
+const fn give_back(part: usize) -> PartStep {
+    PartStep::GiveBack { part }
 }
 
-const fn failed(part: usize) -> NextStep {
-    NextStep::Failed { part }
+const fn failed(part: usize) -> PartStep {
+    PartStep::Failed { part }
 }
 
 /// An acquisition of three parts whose first try was refused by part 1, after part 0 was granted.
@@ -61,7 +61,7 @@ fn all_are_tried_at_once_and_all_are_needed() {
         assert_eq!(orders(&mut locks), []);
     }
     locks.handle_granted(at(2), 1);
-    assert_eq!(orders(&mut locks), [NextStep::Acquired]);
+    assert_eq!(orders(&mut locks), [PartStep::Acquired]);
     assert_eq!(locks.poll_timeout(), None);
 }
 
@@ -80,7 +80,7 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
     assert_eq!(orders(&mut locks), tries);
     locks.handle_granted(at(101), 0);
     locks.handle_granted(at(101), 2);
-    assert_eq!(orders(&mut locks), [NextStep::Acquired]);
+    assert_eq!(orders(&mut locks), [PartStep::Acquired]);
 }
 
 #[test]
@@ -215,6 +215,6 @@ fn one_part_alone_is_simply_waited_for() {
         let mut locks = locks(1, wait);
         assert_eq!(orders(&mut locks), [ask(0, wait)]);
         locks.handle_granted(at(1), 0);
-        assert_eq!(orders(&mut locks), [NextStep::Acquired]);
+        assert_eq!(orders(&mut locks), [PartStep::Acquired]);
     }
 }

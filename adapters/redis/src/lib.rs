@@ -35,7 +35,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt, try_join};
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use quorlock_resp::encode::{self, Protocol};
-use quorlock_resp::{Decoder, Limits as FrameLimits, Value};
+use quorlock_resp::{DecodeLimits as FrameLimits, Decoder, Value};
 pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, InfoDict, from_redis_value};

@@ -4,7 +4,8 @@ use std::io;
 
 use bytes::BytesMut;
 use quorlock_resp::{
-    Command, CommandDecoder, DecodeError, Decoder, Frame, Limits, Protocol, Value, encode,
+    CommandDecoder, CommandFrame, DecodeError, DecodeLimits, Decoder, Frame, Protocol, Value,
+    encode,
 };
 use tokio_util::codec;
 
@@ -20,7 +21,7 @@ pub struct ClientCodec {
 impl ClientCodec {
     /// A codec with these limits for replies.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: DecodeLimits) -> Self {
         Self {
             decoder: Decoder::new(limits),
         }
@@ -63,7 +64,7 @@ pub struct ServerCodec {
 impl ServerCodec {
     /// A codec with these limits for commands. Like every connection, it begins with RESP2.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: DecodeLimits) -> Self {
         Self {
             decoder: CommandDecoder::new(limits),
             protocol: Protocol::Resp2,
@@ -73,15 +74,15 @@ impl ServerCodec {
 
 impl Default for ServerCodec {
     fn default() -> Self {
-        Self::new(Limits::DEFAULT)
+        Self::new(DecodeLimits::DEFAULT)
     }
 }
 
 impl codec::Decoder for ServerCodec {
-    type Item = Command;
+    type Item = CommandFrame;
     type Error = io::Error;
 
-    fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<Command>> {
+    fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<CommandFrame>> {
         self.decoder.decode(input).map_err(invalid)
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::BytesMut;
 use futures_util::{SinkExt, StreamExt};
-use quorlock_resp::{DecodeError, ErrorKind, Limits, Protocol, Value, encode};
+use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Protocol, Value, encode};
 use quorlock_resp_codec::{ClientCodec, ServerCodec};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -86,9 +86,9 @@ async fn what_is_no_resp_ends_the_stream_with_its_cause() {
         let cause = error.into_inner().unwrap().downcast::<DecodeError>();
         cause.unwrap().kind()
     };
-    let limits = Limits {
+    let limits = DecodeLimits {
         bulk: 3,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     let (client, mut server) = connected().await;
     server
@@ -97,11 +97,11 @@ async fn what_is_no_resp_ends_the_stream_with_its_cause() {
         .unwrap();
     let mut client = Framed::new(client, ClientCodec::new(limits));
     let error = client.next().await.unwrap().unwrap_err();
-    assert_eq!(cause(error), ErrorKind::Type);
+    assert_eq!(cause(error), DecodeErrorKind::Type);
 
     let (mut client, server) = connected().await;
     client.write_all(b"*1\r\n$4\r\nPING\r\n").await.unwrap();
     let mut server = Framed::new(server, ServerCodec::new(limits));
     let error = server.next().await.unwrap().unwrap_err();
-    assert_eq!(cause(error), ErrorKind::BulkLimit);
+    assert_eq!(cause(error), DecodeErrorKind::BulkLimit);
 }

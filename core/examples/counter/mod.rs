@@ -11,7 +11,7 @@ use std::{env, fs};
 use quorlock_clock::Clock;
 use quorlock_core::event::Acquired;
 use quorlock_core::{
-    AcquireRequest, Client, ClientId, Config, Event, Instant, LockId, NodeConfig, Ttl, Wait,
+    AcquireRequest, ClientId, Config, CoreClient, Event, Instant, LockId, NodeConfig, Ttl, Wait,
 };
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -25,7 +25,7 @@ pub(crate) enum Order {
 
 impl Order {
     /// Hands the order to the client.
-    pub(crate) fn carry_out(self, client: &mut Client, now: Instant) -> Result<(), Failure> {
+    pub(crate) fn carry_out(self, client: &mut CoreClient, now: Instant) -> Result<(), Failure> {
         match self {
             Self::Acquire(request) => client.acquire(now, request).map(drop)?,
             Self::Close => client.close(now, now + Duration::from_secs(1)),

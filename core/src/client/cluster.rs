@@ -7,9 +7,9 @@
 
 use alloc::vec::Vec;
 
-use quorlock_resp::{Limits, encode};
+use quorlock_resp::{DecodeLimits, encode};
 
-use super::{Client, Output};
+use super::{CoreClient, Output};
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots::SlotMap;
@@ -22,7 +22,7 @@ use crate::time::Instant;
 use crate::wire::command::CommandId;
 use crate::wire::reply::{Answer, CommandError};
 
-impl Client {
+impl CoreClient {
     /// Connects to the seeds that are not in use yet.
     pub(super) fn find_seeds(&mut self) {
         let seeds = self.cluster.iter().flat_map(|it| &it.config.seeds);
@@ -206,8 +206,8 @@ impl Client {
 
 /// The limits for a connection to a cluster. Its map of slots may be long: up to one range for each slot, and each range lists
 /// all its nodes.
-fn widened(limits: Limits) -> Limits {
-    Limits {
+fn widened(limits: DecodeLimits) -> DecodeLimits {
+    DecodeLimits {
         elements: limits.elements.max(1 << 19),
         frame: limits.frame.max(8 << 20),
         ..limits
@@ -229,10 +229,10 @@ mod tests {
     #[test]
     fn a_map_has_room_whatever_the_limits_for_locks() {
         for (elements, frame) in [(1, 1), (1 << 20, 1 << 30)] {
-            let limits = Limits {
+            let limits = DecodeLimits {
                 elements,
                 frame,
-                ..Limits::DEFAULT
+                ..DecodeLimits::DEFAULT
             };
             let widened = widened(limits);
             assert_eq!(widened.elements, elements.max(524_288));

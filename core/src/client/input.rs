@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::Value;
 
-use super::Client;
+use super::CoreClient;
 use crate::cluster::Cluster;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::SlotRange;
@@ -19,10 +19,12 @@ use crate::nodes::server_info::ClockSample;
 use crate::time::Instant;
 use crate::wire::command::{CommandId, Operation};
 use crate::wire::replication::Replication;
-use crate::wire::reply::{AcquireReply, Answer, CommandError, ExtendReply, Reply, UnexpectedReply};
+use crate::wire::reply::{
+    AcquireReply, Answer, CommandError, ExtendReply, TimedAnswer, UnexpectedReply,
+};
 use crate::wire::server_error::ServerError;
 
-impl Client {
+impl CoreClient {
     /// Handles bytes from a connection, in pieces of any length. Bytes from a connection that was replaced are ignored.
     pub fn handle_input(&mut self, now: Instant, conn: Conn, bytes: &[u8]) {
         let (now, node) = (self.locks.advance(now), conn.node());
@@ -182,8 +184,8 @@ impl Reader<'_> {
             self.found.redirects.push((command, redirect));
             return None;
         }
-        match Reply::read(command.operation, value) {
-            Ok(Reply { answer, server_us }) => {
+        match TimedAnswer::read(command.operation, value) {
+            Ok(TimedAnswer { answer, server_us }) => {
                 if let Some(server_us) = server_us {
                     let sample = ClockSample {
                         asked: sent,

@@ -22,7 +22,7 @@ use crate::nodes::NodeState;
 use crate::nodes::id::{Conn, NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::owner::Owner;
-use crate::request::{AcquireRequest, ExtendError, RequestError, UnknownLock};
+use crate::request::{AcquireRequest, ExtendRequestError, RequestError, UnknownLock};
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::timers::Timers;
@@ -48,7 +48,7 @@ const MOST_JOINED: usize = 32;
 ///
 /// The client is deterministic: the same calls give the same outputs, byte for byte.
 #[derive(Debug)]
-pub struct Client {
+pub struct CoreClient {
     config: Arc<Config>,
     locks: Locks,
     cluster: Option<Cluster>,
@@ -69,19 +69,19 @@ pub struct Client {
     replicas: BytesMut,
 }
 
-/// What the caller of [`Client::poll`] has to do next.
+/// What the caller of [`CoreClient::poll`] has to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "an output that is not carried out is lost"]
 pub enum Output {
     /// Connect to the [`node`](Conn::node) of this connection. Report the result with
-    /// [`handle_connected`](Client::handle_connected) or [`handle_disconnected`](Client::handle_disconnected).
+    /// [`handle_connected`](CoreClient::handle_connected) or [`handle_disconnected`](CoreClient::handle_disconnected).
     Connect(Conn),
     /// Close the connection, or stop connecting. Do not report this.
     Disconnect(Conn),
     /// Something the application should know.
     Event(Event),
     /// The server is silent on this connection. Open a second connection to it, write [`PROBE`](Self::PROBE), and wait for any
-    /// answer. Then call [`handle_probed`](Client::handle_probed), and close the second connection. A new probe replaces
+    /// answer. Then call [`handle_probed`](CoreClient::handle_probed), and close the second connection. A new probe replaces
     /// the last one, and [`Disconnect`](Self::Disconnect) ends it too.
     ///
     /// The probe shows whether only the connection is dead, for example because a firewall has forgotten it, or whether the
@@ -89,9 +89,9 @@ pub enum Output {
     /// [`Timing::stall_limit`](crate::Timing::stall_limit).
     Probe(Conn),
     /// There is nothing else to do. Wait for the sockets and for requests until this time, then call
-    /// [`handle_timeout`](Client::handle_timeout). `None` means that there is no timeout.
+    /// [`handle_timeout`](CoreClient::handle_timeout). `None` means that there is no timeout.
     Sleep(Option<Instant>),
-    /// There are bytes to write on this connection: call [`write`](Client::write).
+    /// There are bytes to write on this connection: call [`write`](CoreClient::write).
     Write(Conn),
 }
 
@@ -100,7 +100,7 @@ impl Output {
     pub const PROBE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 }
 
-impl Client {
+impl CoreClient {
     /// A new client. It first asks for a connection to every node of `config`.
     ///
     /// # Errors
@@ -290,7 +290,12 @@ impl Client {
     ///
     /// # Errors
     /// The lock is not held, or no lease can have this length.
-    pub fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendError> {
+    pub fn extend(
+        &mut self,
+        now: Instant,
+        lock: LockId,
+        ttl: Ttl,
+    ) -> Result<usize, ExtendRequestError> {
         self.locks.extend(now, lock, ttl)
     }
 

@@ -68,13 +68,13 @@ mod tests {
     use alloc::format;
     use alloc::string::String;
 
-    use quorlock_resp::{Decoder, Limits};
+    use quorlock_resp::{DecodeLimits, Decoder};
 
     use super::*;
 
     /// What is read from an answer, one word a range.
     fn words(reply: &str) -> Option<Vec<String>> {
-        let mut decoder = Decoder::new(Limits::DEFAULT);
+        let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         let reply = reply.replace(' ', "\r\n") + "\r\n";
         let reply = decoder.decode(reply.as_bytes()).unwrap().unwrap();
         let ranges = read(reply.value(), &Endpoint::new("seed", 7_000))?;

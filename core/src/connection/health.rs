@@ -94,7 +94,7 @@ pub(crate) enum LinkDuty {
 impl Link {
     pub(crate) fn new(
         config: NodeConfig,
-        limits: quorlock_resp::Limits,
+        limits: quorlock_resp::DecodeLimits,
         replication: Option<Replication>,
     ) -> Self {
         Self {

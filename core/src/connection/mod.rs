@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use core::fmt;
 
 use bytes::{Buf, BytesMut};
-use quorlock_resp::{DecodeError, Decoder, ErrorKind, Limits, Value};
+use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Decoder, Value};
 
 use handshake::{Handshake, HandshakeProgress, Identity};
 use other_server::OtherServer;
@@ -99,7 +99,7 @@ pub enum SessionError {
 impl<T> Session<T> {
     /// A session without a connection.
     #[must_use]
-    pub fn new(config: NodeConfig, limits: Limits) -> Self {
+    pub fn new(config: NodeConfig, limits: DecodeLimits) -> Self {
         Self {
             config,
             replication: None,
@@ -225,7 +225,7 @@ impl<T> Session<T> {
             let reply = match self.decoder.decode(rest) {
                 Ok(Some(reply)) => reply,
                 Ok(None) => break Ok(()),
-                Err(error) if error.kind() == ErrorKind::Type && !has_answered => {
+                Err(error) if error.kind() == DecodeErrorKind::Type && !has_answered => {
                     break Err(OtherServer::of(rest).into());
                 }
                 Err(error) => break Err(error.into()),

@@ -47,7 +47,7 @@ use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Request};
+use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
 use crate::wire::server_error::ErrorKind;
 
@@ -268,13 +268,13 @@ impl Acquisition {
         let to = asked.intersection(release.unsent);
         release.unsent = release.unsent.difference(to);
         release.pending = release.pending.union(to);
-        let request = Request::HandOver {
+        let instruction = Instruction::HandOver {
             from: release.owner,
             to: round.claim(self.request.ttl, None),
             adopts: false,
         };
         let keys = self.request.keys.clone();
-        let mut command = Command::new((self.id, self.attempt), to, keys, request);
+        let mut command = Command::new((self.id, self.attempt), to, keys, instruction);
         command.id.release = Some(id);
         cx.send(command);
         to
@@ -294,18 +294,18 @@ impl Acquisition {
         };
         let keys = self.request.keys.clone();
         let claim = round.claim(self.request.ttl, queue);
-        let request = match adopts {
-            Some(Detached { owner: from, .. }) => Request::HandOver {
+        let instruction = match adopts {
+            Some(Detached { owner: from, .. }) => Instruction::HandOver {
                 from,
                 to: claim,
                 adopts: true,
             },
-            None => Request::Acquire(claim),
+            None => Instruction::Acquire(claim),
         };
         cx.send(Command {
             asking: round.redirects.asking,
             full_text,
-            ..Command::new((self.id, self.attempt), to, keys, request)
+            ..Command::new((self.id, self.attempt), to, keys, instruction)
         });
     }
 
@@ -329,20 +329,20 @@ impl Acquisition {
         let to = cx.nodes.without_script(cx.now, asked, claim.token);
         round.plain = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
-        let command = |to, request| {
+        let command = |to, instruction| {
             Command::new(
                 (self.id, self.attempt),
                 to,
                 self.request.keys.clone(),
-                request,
+                instruction,
             )
         };
         if !unread.is_empty() {
-            cx.send(command(unread, Request::Clock));
+            cx.send(command(unread, Instruction::Clock));
         }
-        cx.send(command(to, Request::Set(claim)));
+        cx.send(command(to, Instruction::Set(claim)));
         if claim.token.is_some() {
-            cx.send(command(to, Request::Count(claim)));
+            cx.send(command(to, Instruction::Count(claim)));
         }
         to
     }

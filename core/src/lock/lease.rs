@@ -9,7 +9,9 @@ use super::fairness::Places;
 use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, Round, RoundAnswer};
 use crate::cluster::redirect::Redirects;
-use crate::event::{AcquireFailure, Event, ExtendFailed, Extended, LockId, Lost, LostCause};
+use crate::event::{
+    AcquireFailure, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
+};
 use crate::keys::Keys;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -18,7 +20,7 @@ use crate::quorum::{Decision, Group};
 use crate::request::AcquireRequest;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
-use crate::wire::command::{Claim, Command, Request};
+use crate::wire::command::{Claim, Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError, ExtendReply};
 
 /// A lock that was granted, until its caller releases it.
@@ -379,7 +381,7 @@ impl Lease {
         self.keys_last(cx.keys_end(self.ttl));
         cx.renewals.sent(to);
         let (owner, ttl) = (self.owner, self.ttl);
-        self.send(cx, Request::Extend { owner, ttl }, to, full_text);
+        self.send(cx, Instruction::Extend { owner, ttl }, to, full_text);
     }
 
     pub(crate) fn on_renewal_answer(
@@ -390,7 +392,7 @@ impl Lease {
     ) {
         // an answer after the end of validity changes nothing
         if self.lost_at <= cx.now {
-            return self.lose(cx, LostCause::Expired);
+            return self.lose(cx, LeaseLostCause::Expired);
         }
         self.renewing.remove(node);
         if self.attempt != attempt {
@@ -528,9 +530,9 @@ impl Lease {
         }
         let is_overtaken = renewal.held_by_other.len() >= renewal.group.needed;
         let cause = if is_overtaken {
-            LostCause::Overtaken
+            LeaseLostCause::Overtaken
         } else {
-            LostCause::KeyMissing
+            LeaseLostCause::KeyMissing
         };
         self.lose(cx, cause);
     }
@@ -554,7 +556,7 @@ impl Lease {
             deadline: Instant::NEVER,
             queue: None,
         };
-        self.send(cx, Request::Repair(claim), nodes, full_text);
+        self.send(cx, Instruction::Repair(claim), nodes, full_text);
     }
 
     pub(crate) fn on_repair_answer(
@@ -636,9 +638,9 @@ impl Lease {
 
     /// Reports that the lock is lost. Releases nothing yet: the holder may still have to stop its work, and the rest of the lease
     /// keeps other clients away meanwhile.
-    pub(crate) fn lose(&mut self, cx: &mut Context, cause: LostCause) {
+    pub(crate) fn lose(&mut self, cx: &mut Context, cause: LeaseLostCause) {
         self.is_held = false;
-        cx.emit(Event::Lost(Lost {
+        cx.emit(Event::Lost(LeaseLost {
             lock: LockId(self.id),
             user_data: self.user_data,
             valid_until: self.valid_until,
@@ -649,16 +651,16 @@ impl Lease {
     /// Reports that the lock is lost if its validity has ended or is about to end.
     pub(crate) fn expire(&mut self, cx: &mut Context) {
         if self.lost_at <= cx.now {
-            self.lose(cx, LostCause::Expired);
+            self.lose(cx, LeaseLostCause::Expired);
         }
     }
 
-    fn send(&self, cx: &mut Context, request: Request, to: NodeSet, full_text: bool) {
+    fn send(&self, cx: &mut Context, instruction: Instruction, to: NodeSet, full_text: bool) {
         let keys = self.keys.clone();
         cx.send(Command {
             asking: self.renewal.as_ref().is_some_and(|it| it.redirects.asking),
             full_text,
-            ..Command::new((self.id, self.attempt), to, keys, request)
+            ..Command::new((self.id, self.attempt), to, keys, instruction)
         });
     }
 }

@@ -16,7 +16,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
-use crate::wire::command::{Claim, Command, Request};
+use crate::wire::command::{Claim, Command, Instruction};
 use crate::wire::reply::{CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -139,10 +139,10 @@ impl PendingRelease {
         };
         self.unsent = self.unsent.difference(to);
         self.pending = self.pending.union(to);
-        let command = |sender, to, request| Command {
+        let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
             full_text,
-            ..Command::new((sender, 0), to, self.keys.clone(), request)
+            ..Command::new((sender, 0), to, self.keys.clone(), instruction)
         };
         let mut delete_on = to;
         if let Some((owner, deadline)) = self.next_owner
@@ -157,20 +157,24 @@ impl PendingRelease {
                 deadline,
                 queue: None,
             };
-            let request = Request::HandOver {
+            let instruction = Instruction::HandOver {
                 from: self.owner,
                 to: claim,
                 adopts: owner != Owner::DONE,
             };
             // the acquire part of this handover belongs to no lock
-            let mut handover = command(Id::NONE, give_on, request);
+            let mut handover = command(Id::NONE, give_on, instruction);
             handover.id.release = Some(id);
             commands.push_back(handover);
             delete_on = to.difference(give_on);
         }
         if !delete_on.is_empty() {
             let (owner, queue) = (self.owner, self.queue);
-            commands.push_back(command(id, delete_on, Request::Release { owner, queue }));
+            commands.push_back(command(
+                id,
+                delete_on,
+                Instruction::Release { owner, queue },
+            ));
         }
     }
 
@@ -463,7 +467,7 @@ mod tests {
         }
     }
 
-    fn verdict(answers: &str, now: Instant) -> Option<Verdict> {
+    fn verdict(answers: &str, now: Instant) -> Option<Verdict<Instant>> {
         let mut release = release(answers.len(), false);
         answer(&mut release, answers);
         release.verdict(now).map(|released| released.verdict)

@@ -10,7 +10,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::util::slab::{Id, Slab};
-use crate::wire::command::{Command, Request};
+use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{CommandError, StoredLock};
 
 /// How long to wait for the other nodes after a quorum has answered. So a frozen node does not hold up the result.
@@ -154,6 +154,6 @@ fn question(id: Id, to: NodeSet, keys: Keys) -> Command {
     Command {
         // this is rare, so the server may not know the script
         full_text: true,
-        ..Command::new((id, 0), to, keys, Request::Inspect)
+        ..Command::new((id, 0), to, keys, Instruction::Inspect)
     }
 }

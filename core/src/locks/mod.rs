@@ -26,7 +26,7 @@ use key_queue::KeyQueues;
 use table::{Lock, Table};
 
 use crate::config::{Config, ConfigError};
-use crate::event::{Closed, Event, ExtendFailed, Extended, LockId, LostCause};
+use crate::event::{Closed, Event, ExtendFailed, Extended, LeaseLostCause, LockId};
 use crate::keys::Keys;
 use crate::lock::acquire::{Acquisition, Next, State};
 use crate::lock::context::Context;
@@ -36,7 +36,7 @@ use crate::lock::round::{AcquireWindow, RoundAnswer};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::request::{
-    AcquireRequest, ExtendError, RequestError, UnknownLock, check_keys, check_ttl,
+    AcquireRequest, ExtendRequestError, RequestError, UnknownLock, check_keys, check_ttl,
 };
 use crate::time::{Instant, Ttl};
 use crate::token::Fencing;
@@ -52,7 +52,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// All locks of one client over one group of nodes, for programs with their own Redis client.
 ///
-/// [`Client`](crate::Client) is built on this. If you have a Redis client, you can use `Locks` alone. Send each [`Command`] to
+/// [`CoreClient`](crate::CoreClient) is built on this. If you have a Redis client, you can use `Locks` alone. Send each [`Command`] to
 /// the nodes that it names, encoded with the [`options`](Self::options) of each node. Return each [`Answer`] with the id of the
 /// command, after you have passed the time of the server to [`handle_clock`](Self::handle_clock). Call
 /// [`handle_node`](Self::handle_node) when a node connects or disconnects. With [`Config::replication`], some commands need a
@@ -157,7 +157,12 @@ impl Locks {
     ///
     /// # Errors
     /// The lock is not held, or no lease can have this length.
-    pub fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendError> {
+    pub fn extend(
+        &mut self,
+        now: Instant,
+        lock: LockId,
+        ttl: Ttl,
+    ) -> Result<usize, ExtendRequestError> {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         check_ttl(&self.cx.config, ttl)?;
@@ -492,7 +497,9 @@ impl Locks {
         } else if now + CLOCK_TOLERANCE < latest && self.cx.clock_went_back != Some(latest) {
             self.cx.clock_went_back = Some(latest);
             for id in self.table.entries.ids() {
-                self.holding(id, |lease, cx| lease.lose(cx, LostCause::ClockWentBack));
+                self.holding(id, |lease, cx| {
+                    lease.lose(cx, LeaseLostCause::ClockWentBack)
+                });
             }
         }
         self.cx.now

@@ -12,7 +12,7 @@ use crate::nodes::problem::Problem;
 use crate::nodes::server_info::ClockSample;
 use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, CommandId, NodeOptions, Operation, Request};
+use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operation};
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
 
@@ -122,19 +122,20 @@ impl Locks {
     pub fn options(&self, node: NodeId, command: &Command) -> NodeOptions {
         let known = self.cx.nodes.options(node).copied();
         let mut options = known.unwrap_or_else(|| NodeOptions::new(&self.cx.config));
-        match &command.request {
-            Request::Arm | Request::Clock | Request::Count(_) | Request::Set(_) => {}
-            Request::Acquire(claim) | Request::HandOver { to: claim, .. } => {
+        match &command.instruction {
+            Instruction::Arm | Instruction::Clock | Instruction::Count(_) | Instruction::Set(_) => {
+            }
+            Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. } => {
                 let at_risk = self.cx.nodes.info(node).is_some_and(|info| !info.can_kill);
                 let clock = self.cx.nodes.clock(node).filter(|_| at_risk);
                 options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
             }
-            Request::Extend { .. }
-            | Request::Inspect
-            | Request::Release { .. }
-            | Request::Repair(_)
-            | Request::Subscribe
-            | Request::Unsubscribe => options.incarnation = None,
+            Instruction::Extend { .. }
+            | Instruction::Inspect
+            | Instruction::Release { .. }
+            | Instruction::Repair(_)
+            | Instruction::Subscribe
+            | Instruction::Unsubscribe => options.incarnation = None,
         }
         options
     }

@@ -24,7 +24,7 @@ use crate::lock::context::Context;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Request};
+use crate::wire::command::{Command, Instruction};
 
 /// The most locks of several keys that get the messages about one key. Further locks ask again after a pause.
 const MAX_SUBSCRIBERS: usize = 256;
@@ -101,7 +101,7 @@ impl KeyQueues {
         }
         queue.pushed_by = queue.pushed_by.union(to);
         self.set_subscribed(id, true);
-        cx.send(Command::new((id, 0), to, keys, Request::Subscribe));
+        cx.send(Command::new((id, 0), to, keys, Instruction::Subscribe));
         for lock in self.listeners(id) {
             self.update_pushed_by(locks, lock);
             locks.acquiring(lock, |lock| lock.on_subscribed(cx, to));
@@ -181,7 +181,7 @@ impl KeyQueues {
             if let Some(queue) = self.get_mut(id) {
                 let to = core::mem::take(&mut queue.pushed_by).intersection(cx.nodes.connected);
                 let keys = queue.key.clone().into();
-                cx.send(Command::new((id, 0), to, keys, Request::Unsubscribe));
+                cx.send(Command::new((id, 0), to, keys, Instruction::Unsubscribe));
             }
             self.set_subscribed(id, false);
             self.tidy(locks, cx, id);

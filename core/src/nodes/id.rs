@@ -34,19 +34,19 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A connection to a node. Each connection of a [`Client`](crate::Client) has a different name. So the client can recognise and
+/// A connection to a node. Each connection of a [`CoreClient`](crate::CoreClient) has a different name. So the client can recognise and
 /// ignore late input from a connection that was replaced.
 ///
 /// As an integer, it fits where event loops keep a token: mio's `Token`, the data of an epoll or `io_uring` entry, or a C
 /// interface.
 ///
 /// ```
-/// use quorlock_core::{Client, ClientId, Config, Conn, Instant, NodeConfig, Output};
+/// use quorlock_core::{CoreClient, ClientId, Config, Conn, Instant, NodeConfig, Output};
 ///
 /// let mut random = [0; 16];
 /// getrandom::fill(&mut random)?;
 /// let config = Config::new([NodeConfig::new("a:6379")], ClientId::from_random(random), 7);
-/// let mut client = Client::new(config, Instant::ORIGIN)?;
+/// let mut client = CoreClient::new(config, Instant::ORIGIN)?;
 /// let Output::Connect(conn) = client.poll() else { panic!() };
 /// let token = conn.to_bits();
 /// assert_eq!(Conn::from_bits(token), conn);

@@ -16,7 +16,7 @@ use crate::lock::fairness::Fairness;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, NodeOptions, Request};
+use crate::wire::command::{Command, Instruction, NodeOptions};
 use crate::wire::reply::{ArmReply, CommandError};
 
 /// The pause after an error before the client asks again whether a node is armed.
@@ -144,7 +144,7 @@ impl Nodes {
         let id = (Id::of_place(0), u32::from(full_text));
         commands.push_back(Command {
             full_text,
-            ..Command::new(id, node.into(), keys, Request::Arm)
+            ..Command::new(id, node.into(), keys, Instruction::Arm)
         });
     }
 

@@ -30,7 +30,7 @@ pub struct Command {
     /// The keys of the lock.
     pub keys: Keys,
     /// What the nodes must do.
-    pub request: Request,
+    pub instruction: Instruction,
     /// Send `ASKING` first, because the hash slot of the key is moving to the node.
     pub asking: bool,
     /// Send the text of the script (`EVAL`) instead of its digest (`EVALSHA`), because the server has answered `NOSCRIPT`.
@@ -61,7 +61,7 @@ impl CommandId {
 
 /// What a node must do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Request {
+pub enum Instruction {
     /// Take the lock if it is free.
     Acquire(Claim),
     /// Let the node vote, if it has lost no locks ([`RestartCheck::Strict`](crate::RestartCheck)).
@@ -120,32 +120,32 @@ pub struct Claim {
     pub queue: Option<FairQueue>,
 }
 
-/// The kinds of [`Request`].
+/// The kinds of [`Instruction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// See [`Request::Acquire`].
+    /// See [`Instruction::Acquire`].
     Acquire,
-    /// See [`Request::Arm`].
+    /// See [`Instruction::Arm`].
     Arm,
-    /// See [`Request::Clock`].
+    /// See [`Instruction::Clock`].
     Clock,
-    /// See [`Request::Count`].
+    /// See [`Instruction::Count`].
     Count,
-    /// See [`Request::Extend`].
+    /// See [`Instruction::Extend`].
     Extend,
-    /// See [`Request::HandOver`].
+    /// See [`Instruction::HandOver`].
     HandOver,
-    /// See [`Request::Inspect`].
+    /// See [`Instruction::Inspect`].
     Inspect,
-    /// See [`Request::Release`].
+    /// See [`Instruction::Release`].
     Release,
-    /// See [`Request::Repair`].
+    /// See [`Instruction::Repair`].
     Repair,
-    /// See [`Request::Set`].
+    /// See [`Instruction::Set`].
     Set,
-    /// See [`Request::Subscribe`].
+    /// See [`Instruction::Subscribe`].
     Subscribe,
-    /// See [`Request::Unsubscribe`].
+    /// See [`Instruction::Unsubscribe`].
     Unsubscribe,
 }
 
@@ -163,7 +163,7 @@ pub struct NodeOptions {
     pub(crate) sharded: bool,
 }
 
-impl Request {
+impl Instruction {
     const fn operation(&self) -> Operation {
         match self {
             Self::Acquire(_) => Operation::Acquire,
@@ -188,25 +188,25 @@ impl Command {
         (sender, attempt): (Id, u32),
         to: NodeSet,
         keys: Keys,
-        request: Request,
+        instruction: Instruction,
     ) -> Self {
         let id = CommandId {
             sender,
             attempt,
-            operation: request.operation(),
+            operation: instruction.operation(),
             release: None,
         };
         Self {
             id,
             to,
             keys,
-            request,
+            instruction,
             asking: false,
             full_text: false,
         }
     }
 
-    /// The kind of the request.
+    /// The kind of the instruction.
     #[must_use]
     pub const fn operation(&self) -> Operation {
         self.id.operation
@@ -214,7 +214,7 @@ impl Command {
 
     /// Whether this is the release of one key, which can be sent together with others.
     pub(crate) const fn is_plain_release(&self) -> bool {
-        let is_release = matches!(self.request, Request::Release { queue: None, .. });
+        let is_release = matches!(self.instruction, Instruction::Release { queue: None, .. });
         is_release && !self.keys.are_several() && !self.asking && !self.full_text
     }
 
@@ -226,7 +226,7 @@ impl Command {
             encode::bulk(out, word);
         }
         for count in counts {
-            if let Request::Count(claim) = &count.request {
+            if let Instruction::Count(claim) = &count.instruction {
                 let token = claim.token.map_or(0, FencingToken::get);
                 encode::bulk_integer(out, integer_of(token));
                 encode::bulk(out, &counter(count.keys.first()));
@@ -243,7 +243,7 @@ impl Command {
             encode::bulk(out, release.keys.first());
         }
         for release in releases {
-            if let Request::Release { owner, .. } = &release.request {
+            if let Instruction::Release { owner, .. } = &release.instruction {
                 encode::bulk(out, &owner.text());
             }
         }
@@ -259,29 +259,29 @@ impl Command {
             self.keys.len(),
             usize::from(node.sharded),
         );
-        match &self.request {
-            Request::Acquire(claim) | Request::Repair(claim) => {
+        match &self.instruction {
+            Instruction::Acquire(claim) | Instruction::Repair(claim) => {
                 let script = match claim.queue {
                     Some(_) => script::ACQUIRE_FAIR,
                     None => script::ACQUIRE,
                 };
                 self.encode_claim(claim, script, node, out);
             }
-            Request::Arm => {
+            Instruction::Arm => {
                 self.begin(script::ARM, 1, 2, out);
                 encode::bulk(out, node.incarnation.as_ref().map_or(&[], RunId::as_bytes));
                 encode::bulk_integer(out, i64::from(node.max_ttl.as_millis()));
             }
-            Request::Clock => out.extend_from_slice(TIME),
-            Request::Count(_) => Self::encode_counts(slice::from_ref(self), out),
-            Request::Extend { owner, ttl } => {
+            Instruction::Clock => out.extend_from_slice(TIME),
+            Instruction::Count(_) => Self::encode_counts(slice::from_ref(self), out),
+            Instruction::Extend { owner, ttl } => {
                 self.begin(script::EXTEND, count, 2, out);
                 encode::bulk(out, &owner.text());
                 encode::bulk_integer(out, i64::from(ttl.as_millis()));
             }
-            Request::HandOver { to, .. } => self.encode_claim(to, script::HANDOVER, node, out),
-            Request::Inspect => self.begin(script::INSPECT, count, 0, out),
-            Request::Release {
+            Instruction::HandOver { to, .. } => self.encode_claim(to, script::HANDOVER, node, out),
+            Instruction::Inspect => self.begin(script::INSPECT, count, 0, out),
+            Instruction::Release {
                 owner,
                 queue: Some(queue),
             } => {
@@ -291,23 +291,23 @@ impl Command {
                 queue.encode_waiter(out);
                 self.encode_channels(node, out);
             }
-            Request::Release { owner, queue: None } => {
+            Instruction::Release { owner, queue: None } => {
                 self.begin(script::RELEASE, count, 2 * count + sharded, out);
                 for _ in 0..count {
                     encode::bulk(out, &owner.text());
                 }
                 self.encode_channels(node, out);
             }
-            Request::Set(claim) => {
+            Instruction::Set(claim) => {
                 let mut room = [0; 20];
                 let ttl = decimal(u64::from(claim.ttl.as_millis()), &mut room);
                 let command: [&[u8]; 6] = [b"SET", key, &claim.owner.text(), b"NX", b"PX", ttl];
                 encode::command(out, &command);
             }
-            Request::Subscribe | Request::Unsubscribe => {
-                let name: &[u8] = match (&self.request, node.sharded) {
-                    (Request::Subscribe, false) => b"SUBSCRIBE",
-                    (Request::Subscribe, true) => b"SSUBSCRIBE",
+            Instruction::Subscribe | Instruction::Unsubscribe => {
+                let name: &[u8] = match (&self.instruction, node.sharded) {
+                    (Instruction::Subscribe, false) => b"SUBSCRIBE",
+                    (Instruction::Subscribe, true) => b"SSUBSCRIBE",
                     (_, false) => b"UNSUBSCRIBE",
                     (_, true) => b"SUNSUBSCRIBE",
                 };
@@ -327,8 +327,8 @@ impl Command {
             claim.token.is_some(),
         ];
         let optional_keys = optional_keys.into_iter().filter(|is_there| *is_there);
-        let own_arguments = match (&self.request, claim.queue) {
-            (Request::HandOver { adopts, .. }, _) => 2 + usize::from(node.sharded && !adopts),
+        let own_arguments = match (&self.instruction, claim.queue) {
+            (Instruction::HandOver { adopts, .. }, _) => 2 + usize::from(node.sharded && !adopts),
             (_, Some(_)) => 2,
             (_, None) => 0,
         };
@@ -355,7 +355,7 @@ impl Command {
         for key in self.keys.iter() {
             encode::bulk(out, &counter(key));
         }
-        if let Request::HandOver { from, adopts, .. } = &self.request {
+        if let Instruction::HandOver { from, adopts, .. } = &self.instruction {
             encode::bulk(out, &from.text());
             if *adopts {
                 encode::bulk(out, b"");

@@ -12,29 +12,29 @@ use crate::nodes::problem::Problem;
 /// The answer to a [`Command`](crate::commands::Command), or why there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// To [`Request::Acquire`](crate::commands::Request).
+    /// To [`Instruction::Acquire`](crate::commands::Instruction).
     Acquire(Result<AcquireReply, CommandError>),
-    /// To [`Request::Arm`](crate::commands::Request).
+    /// To [`Instruction::Arm`](crate::commands::Instruction).
     Arm(Result<ArmReply, CommandError>),
-    /// To [`Request::Clock`](crate::commands::Request). The time is in [`Reply::server_us`].
+    /// To [`Instruction::Clock`](crate::commands::Instruction). The time is in [`TimedAnswer::server_us`].
     Clock(Result<(), CommandError>),
-    /// To [`Request::Count`](crate::commands::Request): whether our token is the highest.
+    /// To [`Instruction::Count`](crate::commands::Instruction): whether our token is the highest.
     Count(Result<bool, CommandError>),
-    /// To [`Request::Extend`](crate::commands::Request).
+    /// To [`Instruction::Extend`](crate::commands::Instruction).
     Extend(Result<ExtendReply, CommandError>),
-    /// To [`Request::HandOver`](crate::commands::Request): the answers to the release and to the acquire.
+    /// To [`Instruction::HandOver`](crate::commands::Instruction): the answers to the release and to the acquire.
     HandOver(Result<(ReleaseReply, AcquireReply), CommandError>),
-    /// To [`Request::Inspect`](crate::commands::Request).
+    /// To [`Instruction::Inspect`](crate::commands::Instruction).
     Inspect(Result<StoredLock, CommandError>),
-    /// To [`Request::Release`](crate::commands::Request).
+    /// To [`Instruction::Release`](crate::commands::Instruction).
     Release(Result<ReleaseReply, CommandError>),
-    /// To [`Request::Repair`](crate::commands::Request).
+    /// To [`Instruction::Repair`](crate::commands::Instruction).
     Repair(Result<AcquireReply, CommandError>),
-    /// To [`Request::Set`](crate::commands::Request): whether the lock was free.
+    /// To [`Instruction::Set`](crate::commands::Instruction): whether the lock was free.
     Set(Result<bool, CommandError>),
-    /// To [`Request::Subscribe`](crate::commands::Request).
+    /// To [`Instruction::Subscribe`](crate::commands::Instruction).
     Subscribe(Result<(), CommandError>),
-    /// To [`Request::Unsubscribe`](crate::commands::Request).
+    /// To [`Instruction::Unsubscribe`](crate::commands::Instruction).
     Unsubscribe(Result<(), CommandError>),
 }
 
@@ -125,7 +125,7 @@ pub enum CommandError {
 
 /// An answer, with the time of the server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Reply {
+pub struct TimedAnswer {
     /// The answer.
     pub answer: Answer,
     /// The time of the server when it executed the command, in µs since 1970, if the reply has it.
@@ -176,7 +176,7 @@ impl Answer {
     }
 }
 
-impl Reply {
+impl TimedAnswer {
     /// Reads the reply to a command.
     ///
     /// # Errors
@@ -196,7 +196,7 @@ impl Reply {
 }
 
 /// Reads a reply that is no error.
-fn read_result(operation: Operation, reply: Value<'_>) -> Option<Reply> {
+fn read_result(operation: Operation, reply: Value<'_>) -> Option<TimedAnswer> {
     let mut server_us = None;
     let answer = match (operation, reply) {
         (Operation::Clock, Value::Array(items)) => {
@@ -220,11 +220,11 @@ fn read_result(operation: Operation, reply: Value<'_>) -> Option<Reply> {
         (_, Value::Array(items)) => return read_script(operation, items),
         _ => return None,
     };
-    Some(Reply { answer, server_us })
+    Some(TimedAnswer { answer, server_us })
 }
 
 /// Reads the reply of a script: `{code, value, µs of the server's clock}`. A handover adds the code of the release.
-fn read_script(operation: Operation, mut items: Items<'_>) -> Option<Reply> {
+fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer> {
     let mut next = || items.next().and_then(integer);
     let (code, value, server_us) = (next()?, next()?, next()?);
     let released = items.next();
@@ -252,7 +252,7 @@ fn read_script(operation: Operation, mut items: Items<'_>) -> Option<Reply> {
         | Operation::Subscribe
         | Operation::Unsubscribe => return None,
     };
-    Some(Reply {
+    Some(TimedAnswer {
         answer,
         server_us: u64::try_from(server_us).ok(),
     })

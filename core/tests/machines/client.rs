@@ -3,10 +3,10 @@
 use core::convert::Infallible;
 
 use quorlock_core::commands::{Locks, Operation};
-use quorlock_core::event::{LostCause, Verdict};
+use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::server::{counter, script};
 use quorlock_core::{
-    AcquireRequest, Client, ClientId, Config, ConfigError, Credentials, Event, Fencing, Output,
+    AcquireRequest, ClientId, Config, ConfigError, CoreClient, Credentials, Event, Fencing, Output,
     Problem, Ttl, Wait,
 };
 
@@ -187,7 +187,7 @@ fn two_released() -> (Wire, String) {
     (wire, sent)
 }
 
-fn verdicts(events: &[Event]) -> Vec<Verdict> {
+fn verdicts(events: &[Event]) -> Vec<Verdict<quorlock_core::Instant>> {
     let verdict = |event: &Event| match event {
         Event::Released(released) => released.verdict,
         other => panic!("{other:?}"),
@@ -446,7 +446,7 @@ fn a_client_id_that_is_not_random_is_refused() {
         config.client_id = ClientId::from_random(id);
         let refused = Err(ConfigError::ClientIdNotRandom);
         assert_eq!(config.votes_needed(), refused);
-        assert!(Client::new(config.clone(), at(0)).is_err());
+        assert!(CoreClient::new(config.clone(), at(0)).is_err());
         assert!(Locks::new(config.clone(), at(0)).is_err());
     }
 }
@@ -497,7 +497,7 @@ fn a_clock_that_goes_back_loses_the_locks() {
         let Event::Lost(event) = world.event() else {
             panic!()
         };
-        assert_eq!(event.cause, LostCause::ClockWentBack);
+        assert_eq!(event.cause, LeaseLostCause::ClockWentBack);
         // until the clock has caught up, the end of a lease is unknown
         for (now, granted) in [(world.now, false), (start, false), (at(10_001), true)] {
             world.now = now;

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{NodeState, Operation, Reply, RunId, ServerInfo};
+use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo, TimedAnswer};
 use quorlock_core::server::script;
 use quorlock_core::{Config, Event, Fencing, RestartCheck, ServerError, Ttl, Wait};
 use quorlock_resp::Decoder;
@@ -150,10 +150,10 @@ const VERBS: [Operation; 5] = [
     Operation::Release,
 ];
 
-fn read(verb: Operation, bytes: &str) -> Option<Reply> {
+fn read(verb: Operation, bytes: &str) -> Option<TimedAnswer> {
     let mut decoder = Decoder::default();
     let reply = decoder.decode(bytes.as_bytes()).unwrap().unwrap();
-    Reply::read(verb, reply.value()).ok()
+    TimedAnswer::read(verb, reply.value()).ok()
 }
 
 fn foreign(millis: u64) -> Said {
@@ -186,7 +186,7 @@ fn the_codes_of_scripts() {
         for code in -7..=2 {
             let bytes = format!("*3\r\n:{code}\r\n:1000\r\n:77\r\n");
             let expected = table.iter().find(|row| (row.0, row.1) == (verb, code));
-            let expected = expected.map(|(_, _, answer)| Reply {
+            let expected = expected.map(|(_, _, answer)| TimedAnswer {
                 answer: answer.to(verb),
                 server_us: Some(77),
             });
@@ -206,7 +206,7 @@ fn a_script_that_releases_answers_its_code_only() {
         (2, None),
     ] {
         let found = read(Operation::Release, &format!(":{code}\r\n"));
-        let expected = expected.map(|said| Reply {
+        let expected = expected.map(|said| TimedAnswer {
             answer: said.to(Operation::Release),
             server_us: None,
         });

@@ -11,7 +11,7 @@ use quorlock_core::{
     AcquireRequest, Config, Credentials, Event, Instant, LockId, NodeConfig, Output, Problem,
     RestartCheck, Ttl, Wait,
 };
-use quorlock_resp::Limits;
+use quorlock_resp::DecodeLimits;
 
 use crate::support::wire::{HELLO, RUN, Wire, commands, info};
 use crate::support::{TTL, World, at, config, failure, millis, node};
@@ -172,7 +172,7 @@ fn receive(session: &mut Session<u8>, now: Instant, bytes: &str) -> Vec<u8> {
 /// A session that is ready at 10 ms, without open commands.
 fn ready() -> Session<u8> {
     let now = at(10);
-    let mut session = Session::new(NodeConfig::new("a"), Limits::DEFAULT);
+    let mut session = Session::new(NodeConfig::new("a"), DecodeLimits::DEFAULT);
     assert!(!session.is_ready());
     session.open(now);
     assert!(!session.is_ready(), "the handshake is not over");

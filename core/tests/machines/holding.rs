@@ -1,8 +1,10 @@
 //! Tests held locks: renewals, repairs, extensions and losses.
 
 use quorlock_core::commands::Operation;
-use quorlock_core::event::{LostCause, Verdict};
-use quorlock_core::{AcquireRequest, Event, ExtendError, LockId, Problem, Ttl, TtlError, Wait};
+use quorlock_core::event::{LeaseLostCause, Verdict};
+use quorlock_core::{
+    AcquireRequest, Event, ExtendRequestError, LockId, Problem, Ttl, TtlError, Wait,
+};
 
 use crate::support::wire::Wire;
 use crate::support::{
@@ -93,7 +95,7 @@ fn a_lock_is_lost_at_the_end_of_validity_whatever_the_network_does() {
     let Event::Lost(lost) = world.event() else {
         panic!()
     };
-    assert_eq!((lost.lock, lost.cause), (lock, LostCause::Expired));
+    assert_eq!((lost.lock, lost.cause), (lock, LeaseLostCause::Expired));
     assert_eq!((world.now, lost.valid_until), (at(VALIDITY), at(VALIDITY)));
     assert_eq!(world.set.poll_timeout(), None);
 }
@@ -191,28 +193,34 @@ enum Says {
 }
 
 /// The replies of all nodes, and after how many of them the lock is lost, and why.
-type Case = (&'static [Says], Option<(usize, LostCause)>);
+type Case = (&'static [Says], Option<(usize, LeaseLostCause)>);
 
 #[test]
 fn a_lock_ends_as_soon_as_no_quorum_can_have_its_key() {
     use Says::{Extended, Failed, Missing, Other, Silent};
     let table: [Case; 13] = [
-        (&[Missing], Some((1, LostCause::KeyMissing))),
-        (&[Other], Some((1, LostCause::Overtaken))),
+        (&[Missing], Some((1, LeaseLostCause::KeyMissing))),
+        (&[Other], Some((1, LeaseLostCause::Overtaken))),
         (
             &[Missing, Missing, Extended],
-            Some((2, LostCause::KeyMissing)),
+            Some((2, LeaseLostCause::KeyMissing)),
         ),
         (
             &[Missing, Extended, Missing],
-            Some((3, LostCause::KeyMissing)),
+            Some((3, LeaseLostCause::KeyMissing)),
         ),
-        (&[Missing, Other, Silent], Some((2, LostCause::KeyMissing))),
-        (&[Other, Other, Silent], Some((2, LostCause::Overtaken))),
+        (
+            &[Missing, Other, Silent],
+            Some((2, LeaseLostCause::KeyMissing)),
+        ),
+        (
+            &[Other, Other, Silent],
+            Some((2, LeaseLostCause::Overtaken)),
+        ),
         // the vote is lost with the second reply, and the third one still counts
         (
             &[Missing, Failed, Missing],
-            Some((3, LostCause::KeyMissing)),
+            Some((3, LeaseLostCause::KeyMissing)),
         ),
         (&[Missing, Failed, Silent], None),
         (&[Missing, Extended, Extended], None),
@@ -221,7 +229,7 @@ fn a_lock_ends_as_soon_as_no_quorum_can_have_its_key() {
         (&[Missing, Missing, Extended, Extended, Silent], None),
         (
             &[Missing, Extended, Other, Extended, Missing],
-            Some((5, LostCause::KeyMissing)),
+            Some((5, LeaseLostCause::KeyMissing)),
         ),
     ];
     for (says, expected) in table {
@@ -270,7 +278,11 @@ fn a_reply_to_an_earlier_renewal_still_counts() {
     let Event::Lost(lost) = world.event() else {
         panic!()
     };
-    assert_eq!(lost.cause, LostCause::KeyMissing, "only node 2 has the key");
+    assert_eq!(
+        lost.cause,
+        LeaseLostCause::KeyMissing,
+        "only node 2 has the key"
+    );
 }
 
 #[test]
@@ -324,7 +336,7 @@ fn a_rival_with_a_quorum_ends_the_lock_at_once() {
     let Event::Lost(lost) = world.event() else {
         panic!()
     };
-    assert_eq!(lost.cause, LostCause::Overtaken);
+    assert_eq!(lost.cause, LeaseLostCause::Overtaken);
 }
 
 #[test]
@@ -552,7 +564,10 @@ fn an_extension_within_the_allowance_is_refused() {
     let lock = world.hold();
     let refused = world.set.extend(world.now, lock, ttl(2));
     assert!(
-        matches!(refused, Err(ExtendError::Ttl(TtlError::WithinDrift { .. }))),
+        matches!(
+            refused,
+            Err(ExtendRequestError::Ttl(TtlError::WithinDrift { .. }))
+        ),
         "{refused:?}"
     );
     // from here on, all nodes answer at once
@@ -717,7 +732,7 @@ fn no_lease_is_renewed_for_longer_than_the_longest() {
     let mut world = World::with(&config);
     let lock = world.hold();
     let longer = ttl(TTL + 1);
-    let refused = ExtendError::Ttl(TtlError::AboveMax {
+    let refused = ExtendRequestError::Ttl(TtlError::AboveMax {
         ttl: longer,
         max: ttl(TTL),
     });

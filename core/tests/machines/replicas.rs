@@ -347,7 +347,7 @@ fn invalid_settings_for_replicas_are_refused() {
 fn replies_to_wait_and_waitaof() {
     let count = |replication: Replication, bytes: &str| {
         let bytes = BytesMut::from(bytes);
-        let mut decoder = Decoder::new(quorlock_resp::Limits::DEFAULT);
+        let mut decoder = Decoder::new(quorlock_resp::DecodeLimits::DEFAULT);
         let value = decoder.decode(&bytes).unwrap().unwrap().value();
         replication.count(value)
     };

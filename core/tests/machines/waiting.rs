@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::commands::Operation;
-use quorlock_core::event::{AcquireFailure, LostCause};
+use quorlock_core::event::{AcquireFailure, LeaseLostCause};
 use quorlock_core::server::counter;
 use quorlock_core::{Event, LockId, Problem, Wait};
 
@@ -576,7 +576,7 @@ fn a_lost_lock_does_not_block_the_queue() {
     let second = world.acquire(Wait::Forever);
     world.run_to(VALIDITY);
     match world.event() {
-        Event::Lost(lost) => assert_eq!((lost.lock, lost.cause), (first, LostCause::Expired)),
+        Event::Lost(lost) => assert_eq!((lost.lock, lost.cause), (first, LeaseLostCause::Expired)),
         other => panic!("{other:?}"),
     }
     // the key may still exist, and asking shows how long

@@ -1,6 +1,6 @@
 //! Intended differences between our decoder and others. Any other difference is a finding.
 
-use quorlock_resp::{DecodeError, ErrorKind};
+use quorlock_resp::{DecodeError, DecodeErrorKind};
 
 use super::Read;
 use super::peers::Said;
@@ -32,14 +32,18 @@ const PIECEMEAL: &[&str] = &["redis-protocol", "resp-rs"];
 const RESP_RS: &[&str] = &["resp-rs"];
 
 /// Our errors for an invalid integer of any size.
-const INTEGERS: &[ErrorKind] = &[ErrorKind::BigNumber, ErrorKind::Integer, ErrorKind::Length];
+const INTEGERS: &[DecodeErrorKind] = &[
+    DecodeErrorKind::BigNumber,
+    DecodeErrorKind::Integer,
+    DecodeErrorKind::Length,
+];
 
 /// Our errors for an invalid number or length.
-const NUMBERS: &[ErrorKind] = &[
-    ErrorKind::Double,
-    ErrorKind::Integer,
-    ErrorKind::Length,
-    ErrorKind::Terminator,
+const NUMBERS: &[DecodeErrorKind] = &[
+    DecodeErrorKind::Double,
+    DecodeErrorKind::Integer,
+    DecodeErrorKind::Length,
+    DecodeErrorKind::Terminator,
 ];
 
 pub(super) const DIFFERENCES: &[Difference] = &[
@@ -53,7 +57,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         peers: LENIENT,
         reason: "a length has no sign",
         example: "$+1\r\na\r\n",
-        applies: |case| rejected(case, &[ErrorKind::Length]) && line(case).starts_with(b"+"),
+        applies: |case| rejected(case, &[DecodeErrorKind::Length]) && line(case).starts_with(b"+"),
     },
     Difference {
         peers: REDIS_RS,
@@ -71,31 +75,31 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         peers: ALL,
         reason: "a double is decimal, inf, -inf or nan; peers take whatever Rust's parser takes",
         example: ",infinity\r\n",
-        applies: |case| rejected(case, &[ErrorKind::Double]),
+        applies: |case| rejected(case, &[DecodeErrorKind::Double]),
     },
     Difference {
         peers: LENIENT,
         reason: "a big number is digits; these peers hand out any line",
         example: "(12a\r\n",
-        applies: |case| rejected(case, &[ErrorKind::BigNumber]),
+        applies: |case| rejected(case, &[DecodeErrorKind::BigNumber]),
     },
     Difference {
         peers: ALL,
         reason: "a line ends with CR LF and has no other CR (the specification's simple types)",
         example: "+a\rb\r\n",
-        applies: |case| rejected(case, &[ErrorKind::Terminator]) && in_line(case),
+        applies: |case| rejected(case, &[DecodeErrorKind::Terminator]) && in_line(case),
     },
     Difference {
         peers: REDIS_PROTOCOL,
         reason: "a bulk ends with CR LF; redis-protocol skips any two bytes",
         example: "$1\r\naXY",
-        applies: |case| rejected(case, &[ErrorKind::Terminator]) && !in_line(case),
+        applies: |case| rejected(case, &[DecodeErrorKind::Terminator]) && !in_line(case),
     },
     Difference {
         peers: LENIENT,
         reason: "a verbatim string has three bytes of format and a colon",
         example: "=6\r\ntxt-a:\r\n",
-        applies: |case| rejected(case, &[ErrorKind::Verbatim]),
+        applies: |case| rejected(case, &[DecodeErrorKind::Verbatim]),
     },
     Difference {
         peers: REDIS_PROTOCOL,
@@ -129,7 +133,7 @@ pub(super) fn justification(case: &Case<'_>) -> Option<&'static Difference> {
         .find(|it| it.peers.contains(&case.peer) && (it.applies)(case))
 }
 
-fn rejected(case: &Case<'_>, kinds: &[ErrorKind]) -> bool {
+fn rejected(case: &Case<'_>, kinds: &[DecodeErrorKind]) -> bool {
     matches!(case.ours, Err(error) if kinds.contains(&error.kind()))
 }
 

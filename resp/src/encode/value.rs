@@ -18,9 +18,9 @@ use crate::value::Value;
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use quorlock_resp::{Decoder, Limits, Protocol, encode};
+/// use quorlock_resp::{Decoder, DecodeLimits, Protocol, encode};
 ///
-/// let mut decoder = Decoder::new(Limits::DEFAULT);
+/// let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
 /// let sent = b"|1\r\n+ttl\r\n:3600\r\n$1\r\na\r\n";
 /// let reply = decoder.decode(sent).unwrap().unwrap();
 /// let mut out = BytesMut::new();
@@ -38,9 +38,9 @@ pub fn reply(out: &mut BytesMut, reply: Reply<'_>, protocol: Protocol) {
 ///
 /// ```
 /// use bytes::BytesMut;
-/// use quorlock_resp::{Decoder, Limits, Protocol, encode};
+/// use quorlock_resp::{Decoder, DecodeLimits, Protocol, encode};
 ///
-/// let mut decoder = Decoder::new(Limits::DEFAULT);
+/// let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
 /// let reply = decoder.decode(b"%1\r\n+a\r\n#t\r\n").unwrap().unwrap();
 /// let mut out = BytesMut::new();
 /// encode::value(&mut out, reply.value(), Protocol::Resp2);

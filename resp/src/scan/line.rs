@@ -1,7 +1,7 @@
 //! Reads lines of text, doubles and big numbers.
 
 use super::{Step, word};
-use crate::error::ErrorKind;
+use crate::error::DecodeErrorKind;
 
 /// Looks for the CR LF of a line of text that begins at `start`. The search begins at `from`. Returns the position of the
 /// CR.
@@ -18,7 +18,9 @@ pub(super) fn text(input: &[u8], start: usize, from: usize, limit: usize) -> Ste
             Step::More => Step::More,
             Step::Fail(kind, offset) => Step::Fail(kind, offset),
         },
-        None if input.len() > last => Step::Fail(ErrorKind::LineLimit, start.saturating_sub(1)),
+        None if input.len() > last => {
+            Step::Fail(DecodeErrorKind::LineLimit, start.saturating_sub(1))
+        }
         None => Step::More,
     }
 }
@@ -29,8 +31,8 @@ pub(super) fn ending(input: &[u8], at: usize) -> Step<usize> {
     match input.get(at..).unwrap_or_default() {
         [b'\r', b'\n', ..] => Step::Whole(at + 2),
         [] | [b'\r'] => Step::More,
-        [b'\r', ..] => Step::Fail(ErrorKind::Terminator, at + 1),
-        [..] => Step::Fail(ErrorKind::Terminator, at),
+        [b'\r', ..] => Step::Fail(DecodeErrorKind::Terminator, at + 1),
+        [..] => Step::Fail(DecodeErrorKind::Terminator, at),
     }
 }
 

@@ -13,8 +13,8 @@ mod word;
 
 use self::nest::Nest;
 use self::short::ShortReader;
-use crate::error::{DecodeError, ErrorKind};
-use crate::limits::Limits;
+use crate::error::{DecodeError, DecodeErrorKind};
+use crate::limits::DecodeLimits;
 use crate::tape::{Tag, TapeEntry};
 
 pub(crate) use self::usual::Usual;
@@ -22,7 +22,7 @@ pub(crate) use self::usual::Usual;
 /// Reads one frame after another. [`Decoder`](crate::Decoder) describes how to call it.
 #[derive(Debug)]
 pub(crate) struct Scanner {
-    limits: Limits,
+    limits: DecodeLimits,
     /// Whether the limits are so high that no text of a [usual] form can exceed them.
     roomy: bool,
     /// Whether a new frame begins, and `roomy` is true.
@@ -84,11 +84,11 @@ enum Step<T> {
     /// All bytes are valid so far, but more are needed.
     More,
     /// The error, and its position in the input.
-    Fail(ErrorKind, usize),
+    Fail(DecodeErrorKind, usize),
 }
 
 impl Scanner {
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: DecodeLimits) -> Self {
         // whether the limits for texts, lines and frames allow all values of usual forms
         let roomy = limits.bulk.min(limits.line).min(limits.frame) >= usual::LONGEST as usize;
         Self {

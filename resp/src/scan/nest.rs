@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::error::ErrorKind;
-use crate::limits::Limits;
+use crate::error::DecodeErrorKind;
+use crate::limits::DecodeLimits;
 use crate::tape::{Tag, TapeEntry};
 
 /// A tape that may have incomplete arrays and maps.
@@ -85,18 +85,18 @@ impl Nest {
         &mut self,
         tag: Tag,
         children: u64,
-        limits: &Limits,
-    ) -> Result<bool, ErrorKind> {
+        limits: &DecodeLimits,
+    ) -> Result<bool, DecodeErrorKind> {
         if self.level.depth >= limits.depth {
-            return Err(ErrorKind::DepthLimit);
+            return Err(DecodeErrorKind::DepthLimit);
         }
         let own_slot = usize::from(tag == Tag::Attribute);
         let count = usize::try_from(children).unwrap_or(usize::MAX);
         self.elements = self.elements.saturating_add(count).saturating_add(own_slot);
         if self.elements > limits.elements {
-            return Err(ErrorKind::ElementLimit);
+            return Err(DecodeErrorKind::ElementLimit);
         }
-        let children = u32::try_from(children).map_err(|_| ErrorKind::ElementLimit)?;
+        let children = u32::try_from(children).map_err(|_| DecodeErrorKind::ElementLimit)?;
         if children > 0 {
             let entry = self.level.open(self.len, tag, children);
             self.push(entry);

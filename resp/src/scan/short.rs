@@ -3,7 +3,7 @@
 //! The reader can stop at any byte and continue there. Only this module decides what is wrong with such a line, and where.
 
 use super::Step;
-use crate::error::ErrorKind;
+use crate::error::DecodeErrorKind;
 use crate::tape::Tag;
 
 /// The type of a line.
@@ -88,7 +88,7 @@ impl ShortReader {
     }
 
     /// Reads one byte. Returns the value if it was the last one.
-    fn take(&mut self, byte: u8) -> Result<Option<LineValue>, ErrorKind> {
+    fn take(&mut self, byte: u8) -> Result<Option<LineValue>, DecodeErrorKind> {
         self.place = match (self.place, byte) {
             (NextByte::Signed, b'0') if self.negative => return Err(self.malformed()),
             (NextByte::Digits | NextByte::Signed, b'0'..=b'9') => self.digit(byte)?,
@@ -99,7 +99,7 @@ impl ShortReader {
                 self.kind = Kind::Null;
                 NextByte::Cr
             }
-            (NextByte::Cr | NextByte::Lf, _) => return Err(ErrorKind::Terminator),
+            (NextByte::Cr | NextByte::Lf, _) => return Err(DecodeErrorKind::Terminator),
             (NextByte::Digits | NextByte::Zero | NextByte::Signed | NextByte::One, _) => {
                 return Err(self.malformed());
             }
@@ -107,7 +107,7 @@ impl ShortReader {
         Ok(None)
     }
 
-    fn first(&mut self, byte: u8) -> Result<NextByte, ErrorKind> {
+    fn first(&mut self, byte: u8) -> Result<NextByte, DecodeErrorKind> {
         match (self.kind, byte) {
             (Kind::Boolean, b't' | b'f') => {
                 self.value = u64::from(byte == b't');
@@ -124,7 +124,7 @@ impl ShortReader {
     }
 
     /// Adds a digit. Fails if the number no longer fits an `i64`.
-    fn digit(&mut self, byte: u8) -> Result<NextByte, ErrorKind> {
+    fn digit(&mut self, byte: u8) -> Result<NextByte, DecodeErrorKind> {
         let largest = i64::MAX.cast_unsigned() + u64::from(self.negative);
         self.value = self
             .value
@@ -139,12 +139,12 @@ impl ShortReader {
         })
     }
 
-    fn malformed(&self) -> ErrorKind {
+    fn malformed(&self) -> DecodeErrorKind {
         match self.kind {
-            Kind::Boolean => ErrorKind::Boolean,
-            Kind::Header(_) => ErrorKind::Length,
-            Kind::Integer => ErrorKind::Integer,
-            Kind::Null => ErrorKind::Terminator,
+            Kind::Boolean => DecodeErrorKind::Boolean,
+            Kind::Header(_) => DecodeErrorKind::Length,
+            Kind::Integer => DecodeErrorKind::Integer,
+            Kind::Null => DecodeErrorKind::Terminator,
         }
     }
 

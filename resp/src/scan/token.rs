@@ -2,7 +2,7 @@
 
 use super::short::{Kind, LineValue, ShortReader};
 use super::{Body, Pending, Scanner, Step, line, usual, word};
-use crate::error::ErrorKind;
+use crate::error::DecodeErrorKind;
 use crate::tape::{Tag, TapeEntry};
 
 impl Scanner {
@@ -41,7 +41,7 @@ impl Scanner {
             b'%' => self.header(input, Tag::Map),
             b'>' => self.header(input, Tag::Push),
             b'|' => self.header(input, Tag::Attribute),
-            _ => Step::Fail(ErrorKind::Type, self.at),
+            _ => Step::Fail(DecodeErrorKind::Type, self.at),
         }
     }
 
@@ -99,16 +99,16 @@ impl Scanner {
     fn text(&mut self, input: &[u8], tag: Tag, len: u64, start: usize) -> Step<bool> {
         let bytes = usize::try_from(len).unwrap_or(usize::MAX);
         if bytes > self.limits.bulk {
-            return Step::Fail(ErrorKind::BulkLimit, self.at);
+            return Step::Fail(DecodeErrorKind::BulkLimit, self.at);
         }
         if start.saturating_add(bytes).saturating_add(2) > self.limits.frame {
-            return Step::Fail(ErrorKind::FrameLimit, self.at);
+            return Step::Fail(DecodeErrorKind::FrameLimit, self.at);
         }
         if tag == Tag::Verbatim && bytes < 4 {
-            return Step::Fail(ErrorKind::Verbatim, self.at);
+            return Step::Fail(DecodeErrorKind::Verbatim, self.at);
         }
         let Ok(len) = u32::try_from(bytes) else {
-            return Step::Fail(ErrorKind::BulkLimit, self.at);
+            return Step::Fail(DecodeErrorKind::BulkLimit, self.at);
         };
         self.body(input, Body { tag, start, len })
     }
@@ -119,7 +119,7 @@ impl Scanner {
             Step::Whole(behind) => {
                 let separator = body.start.saturating_add(3);
                 if body.tag == Tag::Verbatim && input.get(separator) != Some(&b':') {
-                    return Step::Fail(ErrorKind::Verbatim, separator);
+                    return Step::Fail(DecodeErrorKind::Verbatim, separator);
                 }
                 self.examine(2);
                 self.add(TapeEntry::text(body.tag, body.start, body.len), behind)
@@ -151,16 +151,16 @@ impl Scanner {
         self.examine(cr + 2 - from);
         let content = input.get(start..cr).unwrap_or_default();
         let Ok(len) = u32::try_from(content.len()) else {
-            return Step::Fail(ErrorKind::LineLimit, self.at);
+            return Step::Fail(DecodeErrorKind::LineLimit, self.at);
         };
         let entry = if tag == Tag::Double {
             self.examine(content.len());
             match line::double(content) {
                 Some(value) => TapeEntry::scalar(tag, value.to_bits()),
-                None => return Step::Fail(ErrorKind::Double, self.at),
+                None => return Step::Fail(DecodeErrorKind::Double, self.at),
             }
         } else if tag == Tag::BigNumber && !line::is_big_number(content) {
-            return Step::Fail(ErrorKind::BigNumber, self.at);
+            return Step::Fail(DecodeErrorKind::BigNumber, self.at);
         } else {
             TapeEntry::text(tag, start, len)
         };
@@ -175,10 +175,10 @@ impl Scanner {
 
     /// Moves on to `behind`, if the value was valid.
     #[inline]
-    fn step_over(&mut self, whole: Result<bool, ErrorKind>, behind: usize) -> Step<bool> {
+    fn step_over(&mut self, whole: Result<bool, DecodeErrorKind>, behind: usize) -> Step<bool> {
         match whole {
             Err(kind) => Step::Fail(kind, self.at),
-            Ok(_) if behind > self.limits.frame => Step::Fail(ErrorKind::FrameLimit, self.at),
+            Ok(_) if behind > self.limits.frame => Step::Fail(DecodeErrorKind::FrameLimit, self.at),
             Ok(whole) => {
                 self.at = behind;
                 Step::Whole(whole)

@@ -1,14 +1,14 @@
 //! Commands as a server reads them: arrays, and lines that people type.
 
 use bytes::BytesMut;
-use quorlock_resp::ErrorKind::{Argument, BulkLimit, DepthLimit, LineLimit, Quotes};
-use quorlock_resp::{CommandDecoder, DecodeError, Limits};
+use quorlock_resp::DecodeErrorKind::{Argument, BulkLimit, DepthLimit, LineLimit, Quotes};
+use quorlock_resp::{CommandDecoder, DecodeError, DecodeLimits};
 
 /// The commands of a stream, with their arguments in brackets, and the remaining bytes or the error.
 type Verdict = (Vec<String>, Result<Vec<u8>, DecodeError>);
 
 /// The result for a stream. It must be the same for pieces of any size.
-fn read(limits: Limits, stream: &[u8]) -> Verdict {
+fn read(limits: DecodeLimits, stream: &[u8]) -> Verdict {
     let whole = read_in_pieces(limits, stream, stream.len().max(1));
     for size in [1, 2, 3, 7] {
         assert_eq!(
@@ -20,7 +20,7 @@ fn read(limits: Limits, stream: &[u8]) -> Verdict {
     whole
 }
 
-fn read_in_pieces(limits: Limits, stream: &[u8], size: usize) -> Verdict {
+fn read_in_pieces(limits: DecodeLimits, stream: &[u8], size: usize) -> Verdict {
     let mut decoder = CommandDecoder::new(limits);
     let mut input = BytesMut::new();
     let mut commands = Vec::new();
@@ -48,13 +48,13 @@ fn read_in_pieces(limits: Limits, stream: &[u8], size: usize) -> Verdict {
 
 #[track_caller]
 fn accepts(stream: &str, commands: &[&str]) {
-    let (found, rest) = read(Limits::DEFAULT, stream.as_bytes());
+    let (found, rest) = read(DecodeLimits::DEFAULT, stream.as_bytes());
     assert_eq!(found, commands);
     assert_eq!(rest, Ok(Vec::new()));
 }
 
 #[track_caller]
-fn rejects(limits: Limits, stream: &str, kind: quorlock_resp::ErrorKind) {
+fn rejects(limits: DecodeLimits, stream: &str, kind: quorlock_resp::DecodeErrorKind) {
     let (found, error) = read(limits, stream.as_bytes());
     assert!(found.is_empty(), "{found:?}");
     assert_eq!(error.map_err(|it| it.kind()), Err(kind), "{stream:?}");
@@ -104,7 +104,7 @@ fn quotes() {
         "ECHO 'a'b",
         r#"ECHO "a\"#,
     ] {
-        rejects(Limits::DEFAULT, &format!("{line}\r\n"), Quotes);
+        rejects(DecodeLimits::DEFAULT, &format!("{line}\r\n"), Quotes);
     }
 }
 
@@ -119,19 +119,27 @@ fn nothing_at_all() {
 #[test]
 fn arguments_are_bulk_strings() {
     for argument in [":1\r\n", "+a\r\n", "$-1\r\n"] {
-        rejects(Limits::DEFAULT, &format!("*1\r\n{argument}"), Argument);
+        rejects(
+            DecodeLimits::DEFAULT,
+            &format!("*1\r\n{argument}"),
+            Argument,
+        );
     }
     for argument in ["*1\r\n", "|0\r\n$1\r\na\r\n"] {
-        rejects(Limits::DEFAULT, &format!("*1\r\n{argument}"), DepthLimit);
+        rejects(
+            DecodeLimits::DEFAULT,
+            &format!("*1\r\n{argument}"),
+            DepthLimit,
+        );
     }
 }
 
 #[test]
 fn limits() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         line: 4,
         bulk: 4,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     assert_eq!(read(limits, b"PING\nPING\r\n").0, ["[PING]", "[PING]"]);
     for line in ["PINGS", "PINGS\r\n", "PING\r\r\n", "PING\r "] {
@@ -144,7 +152,7 @@ fn limits() {
 #[test]
 fn a_line_becomes_an_array() {
     let mut input = BytesMut::from("get 'a b'\r\n");
-    let command = CommandDecoder::new(Limits::DEFAULT).decode(&mut input);
+    let command = CommandDecoder::new(DecodeLimits::DEFAULT).decode(&mut input);
     let command = command.unwrap().unwrap();
     assert_eq!(command.bytes(), b"*2\r\n$3\r\nget\r\n$3\r\na b\r\n");
 }

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use proptest::prelude::*;
-use quorlock_resp::{Decoder, Limits};
+use quorlock_resp::{DecodeLimits, Decoder};
 
 use crate::harness::{WAYS, frame_len, read};
 
@@ -52,9 +52,9 @@ fn stream() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(PIECES), 0..24).prop_map(|pieces| pieces.concat())
 }
 
-fn limits() -> impl Strategy<Value = Limits> {
+fn limits() -> impl Strategy<Value = DecodeLimits> {
     prop_oneof![
-        Just(Limits::DEFAULT),
+        Just(DecodeLimits::DEFAULT),
         (
             0..6_usize,
             0..12_usize,
@@ -62,7 +62,7 @@ fn limits() -> impl Strategy<Value = Limits> {
             0..8_usize,
             0..64_usize
         )
-            .prop_map(|(depth, elements, bulk, line, frame)| Limits {
+            .prop_map(|(depth, elements, bulk, line, frame)| DecodeLimits {
                 depth,
                 elements,
                 bulk,

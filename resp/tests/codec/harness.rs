@@ -1,7 +1,7 @@
 //! Decodes in every way: whole or cut, borrowed or owned. All ways must give the same result.
 
 use bytes::BytesMut;
-use quorlock_resp::{DecodeError, Decoder, ErrorKind, Limits, Pairs, Value};
+use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Decoder, Pairs, Value};
 
 /// How a stream has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,7 +11,7 @@ pub(crate) enum End {
     /// With an incomplete frame.
     More,
     /// With an error, at this position of the stream.
-    Error(ErrorKind, usize),
+    Error(DecodeErrorKind, usize),
 }
 
 /// The frames of a stream, written by [`show`], and how it has ended.
@@ -29,7 +29,7 @@ pub(crate) const WAYS: [Way; 2] = [Way::Borrowed, Way::Owned];
 /// Reads a stream that arrives in these pieces.
 pub(crate) fn read<'a>(
     way: Way,
-    limits: Limits,
+    limits: DecodeLimits,
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> Verdict {
     let mut decoder = Decoder::new(limits);
@@ -101,7 +101,7 @@ pub(crate) fn frame_len(decoder: &mut Decoder, input: &[u8]) -> Result<Option<us
 }
 
 /// The result for a stream. Checks that all ways of reading and cutting give it.
-pub(crate) fn verdict_within(limits: Limits, stream: &[u8]) -> Verdict {
+pub(crate) fn verdict_within(limits: DecodeLimits, stream: &[u8]) -> Verdict {
     let expected = read(Way::Borrowed, limits, [stream]);
     for way in WAYS {
         let sizes: &[usize] = if stream.len() > 4096 {
@@ -121,24 +121,24 @@ pub(crate) fn verdict_within(limits: Limits, stream: &[u8]) -> Verdict {
 /// Checks that a stream consists of exactly these frames.
 #[track_caller]
 pub(crate) fn accepts(stream: impl AsRef<[u8]>, frames: &[&str]) {
-    let (found, end) = verdict_within(Limits::DEFAULT, stream.as_ref());
+    let (found, end) = verdict_within(DecodeLimits::DEFAULT, stream.as_ref());
     assert_eq!(found, frames);
     assert_eq!(end, End::Clean);
 }
 
 /// Checks that the first frame of a stream is an error.
 #[track_caller]
-pub(crate) fn rejects(stream: impl AsRef<[u8]>, kind: ErrorKind, offset: usize) {
-    rejects_within(Limits::DEFAULT, stream, kind, offset);
+pub(crate) fn rejects(stream: impl AsRef<[u8]>, kind: DecodeErrorKind, offset: usize) {
+    rejects_within(DecodeLimits::DEFAULT, stream, kind, offset);
 }
 
 /// Checks that the first frame of a stream is an error for a decoder with these limits, whatever follows. What follows
 /// matters to readers that examine eight bytes at a time.
 #[track_caller]
 pub(crate) fn rejects_within(
-    limits: Limits,
+    limits: DecodeLimits,
     stream: impl AsRef<[u8]>,
-    kind: ErrorKind,
+    kind: DecodeErrorKind,
     offset: usize,
 ) {
     let stream = stream.as_ref();
@@ -152,7 +152,7 @@ pub(crate) fn rejects_within(
 /// Checks that a stream is the beginning of a frame.
 #[track_caller]
 pub(crate) fn waits(stream: impl AsRef<[u8]>) {
-    let verdict = verdict_within(Limits::DEFAULT, stream.as_ref());
+    let verdict = verdict_within(DecodeLimits::DEFAULT, stream.as_ref());
     assert_eq!(verdict, (Vec::new(), End::More));
 }
 

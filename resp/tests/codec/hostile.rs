@@ -5,11 +5,11 @@ use core::time::Duration;
 use std::time::Instant;
 
 use allocation_counter::measure;
-use quorlock_resp::ErrorKind::{
+use quorlock_resp::DecodeErrorKind::{
     BigNumber, BulkLimit, DepthLimit, Double, ElementLimit, Integer, Length, LineLimit, Terminator,
     Verbatim,
 };
-use quorlock_resp::{Decoder, Limits};
+use quorlock_resp::{DecodeLimits, Decoder};
 
 use crate::harness::{accepts, rejects, rejects_within, waits};
 
@@ -26,7 +26,7 @@ const TIME: Duration = Duration::from_millis(100);
 fn is_cheap(stream: &[u8]) {
     let begun = Instant::now();
     let cost = measure(|| {
-        let mut decoder = Decoder::new(Limits::DEFAULT);
+        let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         // other assertions check the result
         let _verdict = decoder
             .decode(stream)
@@ -151,10 +151,10 @@ fn bulk_lengths_above_the_limit() {
 
 #[test]
 fn a_declared_gigabyte_with_ten_bytes_behind_it() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         bulk: 1 << 30,
         frame: 2 << 30,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     let stream = b"$1073741824\r\n0123456789";
     let cost = measure(|| {
@@ -315,9 +315,9 @@ fn a_number_without_end() {
 
 #[test]
 fn empty_aggregates_count_against_the_limit() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         elements: 10,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     rejects_within(limits, "|0\r\n".repeat(20), ElementLimit, 40);
 }

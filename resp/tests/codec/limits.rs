@@ -1,12 +1,12 @@
 //! All limits: one below, exactly at the limit, and one above.
 
-use quorlock_resp::ErrorKind::{BulkLimit, DepthLimit, ElementLimit, FrameLimit, LineLimit};
-use quorlock_resp::{Decoder, Limits};
+use quorlock_resp::DecodeErrorKind::{BulkLimit, DepthLimit, ElementLimit, FrameLimit, LineLimit};
+use quorlock_resp::{DecodeLimits, Decoder};
 
 use crate::harness::{End, frame_len, rejects_within, verdict_within};
 
 #[track_caller]
-fn accepts_within(limits: Limits, stream: impl AsRef<[u8]>) {
+fn accepts_within(limits: DecodeLimits, stream: impl AsRef<[u8]>) {
     let (frames, end) = verdict_within(limits, stream.as_ref());
     assert_eq!(end, End::Clean);
     assert_eq!(frames.len(), 1);
@@ -31,17 +31,22 @@ fn depth_of_every_aggregate() {
             }
             open.repeat(depth) + inside + &close
         };
-        accepts_within(Limits::DEFAULT, nest(127));
-        accepts_within(Limits::DEFAULT, nest(128));
-        rejects_within(Limits::DEFAULT, nest(129), DepthLimit, open.len() * 128);
+        accepts_within(DecodeLimits::DEFAULT, nest(127));
+        accepts_within(DecodeLimits::DEFAULT, nest(128));
+        rejects_within(
+            DecodeLimits::DEFAULT,
+            nest(129),
+            DepthLimit,
+            open.len() * 128,
+        );
     }
 }
 
 #[test]
 fn depth_zero_lets_plain_values_through() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         depth: 0,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     accepts_within(limits, "$1\r\na\r\n");
     for nested in ["*0\r\n", "*1\r\n:1\r\n", "|0\r\n:1\r\n"] {
@@ -51,18 +56,18 @@ fn depth_zero_lets_plain_values_through() {
 
 #[test]
 fn siblings_do_not_add_up_to_depth() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         depth: 2,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     accepts_within(limits, "*3\r\n*1\r\n:1\r\n*0\r\n|1\r\n:1\r\n:2\r\n~0\r\n");
 }
 
 #[test]
 fn elements_of_one_aggregate() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         elements: 4,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     accepts_within(limits, "*3\r\n:1\r\n:2\r\n:3\r\n");
     accepts_within(limits, "*4\r\n:1\r\n:2\r\n:3\r\n:4\r\n");
@@ -75,9 +80,9 @@ fn elements_of_one_aggregate() {
 
 #[test]
 fn elements_are_summed_over_the_frame() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         elements: 4,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     accepts_within(limits, "*2\r\n*1\r\n:1\r\n*1\r\n:1\r\n");
     rejects_within(
@@ -90,9 +95,9 @@ fn elements_are_summed_over_the_frame() {
 
 #[test]
 fn elements_start_anew_with_each_frame() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         elements: 1,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     let (frames, end) = verdict_within(limits, "*1\r\n:1\r\n".repeat(10).as_bytes());
     assert_eq!((frames.len(), end), (10, End::Clean));
@@ -100,9 +105,9 @@ fn elements_start_anew_with_each_frame() {
 
 #[test]
 fn bulk_lengths() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         bulk: 5,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     for kind in ["$", "!", "="] {
         accepts_within(limits, format!("{kind}4\r\ntxt:\r\n"));
@@ -113,9 +118,9 @@ fn bulk_lengths() {
 
 #[test]
 fn lines() {
-    let limits = Limits {
+    let limits = DecodeLimits {
         line: 3,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     for kind in ["+", "-", ",", "("] {
         accepts_within(limits, format!("{kind}12\r\n"));
@@ -124,15 +129,20 @@ fn lines() {
         rejects_within(limits, format!("{kind}1234"), LineLimit, 0);
     }
     let whole = "a".repeat(64 << 10);
-    accepts_within(Limits::DEFAULT, format!("+{whole}\r\n"));
-    rejects_within(Limits::DEFAULT, format!("+{whole}a\r\n"), LineLimit, 0);
+    accepts_within(DecodeLimits::DEFAULT, format!("+{whole}\r\n"));
+    rejects_within(
+        DecodeLimits::DEFAULT,
+        format!("+{whole}a\r\n"),
+        LineLimit,
+        0,
+    );
 }
 
 #[test]
 fn frames() {
-    let limits = |frame| Limits {
+    let limits = |frame| DecodeLimits {
         frame,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     for stream in [
         "+OK\r\n",
@@ -153,7 +163,7 @@ fn frames() {
 
 #[test]
 fn limits_wider_than_the_tape_are_cut_to_it() {
-    let everything = Limits {
+    let everything = DecodeLimits {
         depth: usize::MAX,
         elements: usize::MAX,
         bulk: usize::MAX,
@@ -174,9 +184,9 @@ fn limits_wider_than_the_tape_are_cut_to_it() {
 #[test]
 fn depth_costs_no_stack() {
     let work = || {
-        let limits = Limits {
+        let limits = DecodeLimits {
             depth: usize::MAX,
-            ..Limits::DEFAULT
+            ..DecodeLimits::DEFAULT
         };
         let nest = "*1\r\n".repeat(1_000_000) + ":1\r\n";
         let mut frames = [0, 1].map(|_| {

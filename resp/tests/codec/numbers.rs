@@ -1,7 +1,7 @@
 //! The smallest and largest integers, lengths, doubles and big numbers.
 
 use crate::harness::{accepts, rejects, waits};
-use quorlock_resp::ErrorKind::{BigNumber, Double, Integer, Length, Terminator};
+use quorlock_resp::DecodeErrorKind::{BigNumber, Double, Integer, Length, Terminator};
 
 #[test]
 fn integers_of_every_width() {

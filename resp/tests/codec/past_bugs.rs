@@ -4,8 +4,8 @@ use core::fmt::Write as _;
 
 use allocation_counter::measure;
 use bytes::BytesMut;
-use quorlock_resp::ErrorKind::{ElementLimit, LineLimit, Terminator, Type};
-use quorlock_resp::{Decoder, Limits};
+use quorlock_resp::DecodeErrorKind::{ElementLimit, LineLimit, Terminator, Type};
+use quorlock_resp::{DecodeLimits, Decoder};
 
 use crate::harness::{End, accepts, frame_len, rejects, verdict_within};
 
@@ -42,7 +42,7 @@ fn memory_follows_what_arrived() {
     ] {
         let values = stream.matches("\r\n").count() as u64;
         let cost = measure(|| {
-            let mut decoder = Decoder::new(Limits::DEFAULT);
+            let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
             assert!(decoder.decode(stream.as_bytes()).unwrap().is_none());
         });
         assert!(
@@ -81,7 +81,7 @@ fn attributes_at_every_position() {
             }
             stream.push_str(element);
         }
-        let (frames, end) = verdict_within(Limits::DEFAULT, (stream + ":4\r\n").as_bytes());
+        let (frames, end) = verdict_within(DecodeLimits::DEFAULT, (stream + ":4\r\n").as_bytes());
         assert_eq!(end, End::Clean);
         let plain = frames[0].replace("|{+a=:0}", "");
         assert_eq!([plain.as_str(), &frames[1]], ["*[:1 *[:2] $3]", ":4"]);
@@ -126,11 +126,11 @@ fn signs_and_extremes_on_every_path() {
 /// hiredis 1091975, 7bef042, bc8d837, #830, #1030: lengths are cut to 32 bits.
 #[test]
 fn lengths_around_32_bits() {
-    use quorlock_resp::ErrorKind::BulkLimit;
-    let wide = Limits {
+    use quorlock_resp::DecodeErrorKind::BulkLimit;
+    let wide = DecodeLimits {
         bulk: usize::MAX,
         frame: usize::MAX,
-        ..Limits::DEFAULT
+        ..DecodeLimits::DEFAULT
     };
     for length in [u64::from(u32::MAX) + 1, u64::from(u32::MAX) + 2, 1 << 33] {
         let stream = format!("${length}\r\n\r\n");
@@ -145,7 +145,7 @@ fn lengths_around_32_bits() {
 /// The three streams of redis/tests/unit/protocol.tcl after which a server misreads all later input.
 #[test]
 fn desync_streams_of_the_server_tests() {
-    use quorlock_resp::ErrorKind::Length;
+    use quorlock_resp::DecodeErrorKind::Length;
     rejects("\0junk", Type, 0);
     rejects("*\0junk", Length, 1);
     rejects("$\0junk", Length, 1);

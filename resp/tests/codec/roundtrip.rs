@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use proptest::prelude::*;
-use quorlock_resp::{Decoder, Frame, Limits, Protocol, Value, encode};
+use quorlock_resp::{DecodeLimits, Decoder, Frame, Protocol, Value, encode};
 
 /// A tree for building streams. The codec itself has none.
 #[derive(Clone, Debug)]
@@ -108,7 +108,7 @@ fn tree() -> impl Strategy<Value = Tree> {
 
 fn frame(bytes: &[u8]) -> Frame {
     let mut input = BytesMut::from(bytes);
-    let frame = Decoder::new(Limits::DEFAULT)
+    let frame = Decoder::new(DecodeLimits::DEFAULT)
         .decode_frame(&mut input)
         .unwrap()
         .unwrap();

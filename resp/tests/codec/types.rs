@@ -3,7 +3,7 @@
 use quorlock_resp::Frame;
 
 use crate::harness::{accepts, rejects, waits};
-use quorlock_resp::ErrorKind::{Boolean, Terminator, Type, Verbatim};
+use quorlock_resp::DecodeErrorKind::{Boolean, Terminator, Type, Verbatim};
 
 #[test]
 fn simple_strings() {
@@ -117,7 +117,7 @@ fn verbatim_strings() {
 /// The specification of RESP3 also has strings and arrays that end with a marker. No server sends them.
 #[test]
 fn streamed_types_are_refused() {
-    use quorlock_resp::ErrorKind::Length;
+    use quorlock_resp::DecodeErrorKind::Length;
     for kind in ["$", "*", "~", "%", ">", "|", "!", "="] {
         rejects(format!("{kind}?\r\n"), Length, 1);
     }

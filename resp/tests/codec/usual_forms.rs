@@ -1,13 +1,13 @@
 //! The fast path reads usual forms, eight bytes at a time. It must give the same result as the slower readers. Limits below
 //! the longest usual form turn the fast path off.
 
-use quorlock_resp::Limits;
+use quorlock_resp::DecodeLimits;
 
 use crate::harness::{Verdict, Way, read};
 
-const NARROW: Limits = Limits {
+const NARROW: DecodeLimits = DecodeLimits {
     line: 1_000,
-    ..Limits::DEFAULT
+    ..DecodeLimits::DEFAULT
 };
 
 /// alone, and between others in an array, where a loop reads one after the other
@@ -16,7 +16,7 @@ fn both_ways_agree(value: &[u8]) {
     for stream in [value, &between] {
         let verdict = |limits| -> Verdict { read(Way::Borrowed, limits, [stream]) };
         assert_eq!(
-            verdict(Limits::DEFAULT),
+            verdict(DecodeLimits::DEFAULT),
             verdict(NARROW),
             "{}",
             stream.escape_ascii()

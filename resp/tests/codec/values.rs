@@ -1,7 +1,7 @@
 //! Operations on values: comparing, writing and printing.
 
 use bytes::BytesMut;
-use quorlock_resp::{Decoder, ErrorKind, Frame, Protocol, Value, encode};
+use quorlock_resp::{DecodeErrorKind, Decoder, Frame, Protocol, Value, encode};
 
 /// Two different values of each type, in RESP3.
 const PAIRS: [(&str, &str); 13] = [
@@ -155,7 +155,7 @@ fn a_reply_shows_its_text_and_its_elements() {
 #[test]
 fn errors_say_what_and_where() {
     let error = Decoder::default().decode(b"_x\r\n").unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Terminator);
+    assert_eq!(error.kind(), DecodeErrorKind::Terminator);
     assert_eq!(error.to_string(), "CR LF expected at byte 1 of the frame");
 }
 

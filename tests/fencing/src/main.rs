@@ -19,7 +19,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::{env, thread};
 
 use account::Account;
-use quorlock_embedded::{Config, Server};
+use quorlock_embedded::{Server, ServerConfig};
 use quorlock_tokio::{Builder, Client, Guard, TokioRuntime};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -35,7 +35,7 @@ fn main() -> Outcome<()> {
         [word] if word == "--unfenced" => false,
         _ => return Err("usage: quorlock-fencing [--unfenced]".into()),
     };
-    let start = |_| Server::start(Config::default(), "127.0.0.1:0");
+    let start = |_| Server::start(ServerConfig::default(), "127.0.0.1:0");
     let nodes: Vec<Server> = (0..5).map(start).collect::<Result<_, _>>()?;
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("accounts.db");

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::commands::{
-    AcquireReply, Answer, ClockSample, CommandId, Operation, Reply, RunId, ServerInfo,
+    AcquireReply, Answer, ClockSample, CommandId, Operation, RunId, ServerInfo, TimedAnswer,
 };
 use quorlock_core::server::script;
 use quorlock_core::{NodeId, Owner};
-use quorlock_embedded::{Config, ConnectionId, Keys, Limits, Node, RunId as NodeRunId};
-use quorlock_resp::{Decoder, Frame, Limits as DecoderLimits, Value, encode};
+use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerLimits, StoredKeys};
+use quorlock_resp::{DecodeLimits, Decoder, Frame, Value, encode};
 
 use crate::scope::{Clocks, FreeLock, Scope, Tick, Tokens, instant, server_time};
 
@@ -77,12 +77,12 @@ pub(crate) struct Held {
 
 impl Server {
     pub(crate) fn new() -> Self {
-        let config = Config {
+        let config = ServerConfig {
             first_incarnation: false,
-            limits: Limits::DEFAULT,
+            limits: ServerLimits::DEFAULT,
             password: None,
             replicas: 0,
-            run_id: NodeRunId::from_seed(1),
+            run_id: Incarnation::from_seed(1),
         };
         let mut node = Node::new(config, server_time(0, 0));
         let port = node.connect().expect("room for a connection");
@@ -101,7 +101,8 @@ impl Server {
 
     /// Crashes and restarts without data.
     pub(crate) fn restart(&mut self, now: Tick) {
-        self.node.restart(server_time(now, self.ahead), Keys::Lost);
+        self.node
+            .restart(server_time(now, self.ahead), StoredKeys::Lost);
         self.port = self.node.connect().expect("room for a connection");
         self.started = Some(now);
         self.lives += 1;
@@ -138,7 +139,7 @@ impl Server {
     /// Executes a command of a client.
     pub(crate) fn execute(&mut self, now: Tick, request: &Request, scope: &Scope) -> Answered {
         let frame = self.call(now, &request.bytes);
-        let reply = Reply::read(request.operation, frame.value());
+        let reply = TimedAnswer::read(request.operation, frame.value());
         let mut answer = reply.expect("a reply of the embedded node").answer;
         if let Answer::Count(Ok(is_raised)) = &mut answer {
             match scope.free_lock {
@@ -213,7 +214,7 @@ impl Server {
         let now = server_time(now, self.ahead);
         self.node
             .handle_input(now, self.port, &mut input, &mut output);
-        let mut decoder = Decoder::new(DecoderLimits::DEFAULT);
+        let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         let frame = decoder.decode_frame(&mut output);
         frame.expect("a frame").expect("a whole frame")
     }

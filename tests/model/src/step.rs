@@ -3,7 +3,9 @@
 use core::fmt;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{Answer, Command, NextStep, NodeState, Operation, Request as Asked};
+use quorlock_core::commands::{
+    Answer, Command, Instruction as Asked, NextStep, NodeState, Operation,
+};
 use quorlock_core::{CommandError, Event, NodeId, Problem};
 
 use crate::client::Client;
@@ -307,7 +309,7 @@ impl World {
 
     fn send(&mut self, who: Who, command: &Command) {
         // clients of the model neither wait nor arm nodes, and they read clocks only when a connection begins
-        let owner = match &command.request {
+        let owner = match &command.instruction {
             Asked::Acquire(claim)
             | Asked::Count(claim)
             | Asked::HandOver { to: claim, .. }

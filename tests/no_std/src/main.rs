@@ -14,7 +14,7 @@ use core::ffi::{c_int, c_void};
 use core::panic::PanicInfo;
 
 use bytes::BytesMut;
-use quorlock_resp::{Decoder, Limits, Value, encode};
+use quorlock_resp::{DecodeLimits, Decoder, Value, encode};
 
 #[link(name = "c")]
 unsafe extern "C" {
@@ -59,7 +59,7 @@ extern "C" fn main() -> c_int {
 }
 
 fn decodes() -> bool {
-    let mut decoder = Decoder::new(Limits::DEFAULT);
+    let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
     match decoder.decode(b"*2\r\n:1\r\n$2\r\nok\r\n") {
         Ok(Some(reply)) => matches!(reply.value(), Value::Array(items) if items.len() == 2),
         _ => false,

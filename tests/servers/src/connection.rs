@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use bytes::BytesMut;
-use quorlock_resp::{Decoder, Frame, Limits, Value, encode};
+use quorlock_resp::{DecodeLimits, Decoder, Frame, Value, encode};
 
 use crate::deployment::is_kept;
 use crate::servers::Server;
@@ -139,7 +139,7 @@ impl Connection {
     fn over(stream: Box<dyn Stream>) -> Self {
         Self {
             stream,
-            decoder: Decoder::new(Limits::DEFAULT),
+            decoder: Decoder::new(DecodeLimits::DEFAULT),
             input: BytesMut::new(),
         }
     }

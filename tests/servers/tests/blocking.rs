@@ -5,18 +5,18 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::thread;
 
-use quorlock_blocking::{AcquireError, Client, Guard, JobRun, RunError, builder};
+use quorlock_blocking::{AcquireError, BlockingClient, BlockingGuard, JobRun, RunError, builder};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Fleet, Server};
 
-fn client(fleet: &Fleet) -> Client {
+fn client(fleet: &Fleet) -> BlockingClient {
     let builder = deployed(builder()).nodes(fleet.urls()).unwrap();
     builder.build().unwrap().into()
 }
 
 /// Closes a client, which has left no key.
-fn close(client: &Client, fleet: &Fleet) {
+fn close(client: &BlockingClient, fleet: &Fleet) {
     client.close(Duration::from_secs(5));
     for server in fleet.iter() {
         assert_eq!(keys(server), [""; 0]);
@@ -24,7 +24,7 @@ fn close(client: &Client, fleet: &Fleet) {
 }
 
 /// Takes the lock away from a guard, and waits until the guard knows.
-fn lose(client: &Client, guard: &Guard) {
+fn lose(client: &BlockingClient, guard: &BlockingGuard) {
     client.unlock(guard.key()).unwrap();
     assert!(guard.lost_within(Duration::MAX).is_some());
 }

@@ -17,7 +17,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use quorlock_core::server::script::{self, ARM};
 use quorlock_core::{
-    AcquireRequest, Client, Config, Conn, Event, Instant, LockId, NodeConfig, Output, Ttl,
+    AcquireRequest, Config, Conn, CoreClient, Event, Instant, LockId, NodeConfig, Output, Ttl,
 };
 use quorlock_driver::{Fencing, RestartCheck};
 use quorlock_resp::Value;
@@ -201,7 +201,7 @@ const RELEASED: &[u8] = b"*1\r\n:1\r\n";
 /// A client whose nodes grant everything.
 struct Granting {
     conns: Vec<Conn>,
-    client: Client,
+    client: CoreClient,
     now: Instant,
 }
 
@@ -211,7 +211,7 @@ impl Granting {
         let mut config = Config::new(nodes, client_id(1), 1);
         config.restart_check = RestartCheck::Off;
         config.max_ttl = Ttl::MAX;
-        let client = Client::new(config, Instant::ORIGIN).unwrap();
+        let client = CoreClient::new(config, Instant::ORIGIN).unwrap();
         let mut this = Self {
             conns: Vec::new(),
             client,

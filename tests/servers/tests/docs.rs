@@ -436,26 +436,26 @@ fn files_do_not_import_each_other() {
     }
 }
 
-/// Only public types may share a name, as the `Client` of the core and that of the driver do: users name their packages.
 #[test]
-fn each_private_type_has_a_name_of_its_own() {
-    let mut types: BTreeMap<String, Vec<bool>> = BTreeMap::new();
+fn each_type_has_a_name_of_its_own() {
+    let mut types: BTreeMap<String, usize> = BTreeMap::new();
     let mut packages = product_packages();
     packages.retain(|package| !package.starts_with(root().join("tests")));
-    for (_, code) in packages.iter().flat_map(|package| modules(package)) {
+    let modules = packages.iter().flat_map(|package| modules(package));
+    // a build has either `tls` or `no_tls`
+    for (_, code) in modules.filter(|(name, _)| name != "crate::no_tls") {
         for line in code.lines() {
             let words = line.split(|it: char| !it.is_alphanumeric() && it != ')');
             let mut words = words.skip_while(|word| ["pub", "crate)", "super)"].contains(word));
             if let (Some("enum" | "struct" | "trait" | "type"), Some(name)) =
                 (words.next(), words.next())
             {
-                let is_private = !line.starts_with("pub ");
-                types.entry(name.to_owned()).or_default().push(is_private);
+                *types.entry(name.to_owned()).or_default() += 1;
             }
         }
     }
     assert!(types.len() > 300, "only {} types were found", types.len());
-    types.retain(|_, are_private| are_private.len() > 1 && are_private.contains(&true));
+    types.retain(|_, count| *count > 1);
     assert!(
         types.is_empty(),
         "several types are called {:?}",

@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Instant;
 
-use quorlock_embedded::{Task, try_loop};
+use quorlock_embedded::{Trial, try_loop};
 use quorlock_tests::connection::keys;
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
@@ -128,7 +128,7 @@ fn addresses(servers: &[Server]) -> Vec<String> {
 /// The example makes none of the mistakes that `try_loop` knows.
 fn makes_no_known_mistake(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
-    let tried = try_loop(|task: &Task| {
+    let tried = try_loop(|task: &Trial| {
         let nodes: Vec<_> = task.nodes.iter().map(ToString::to_string).collect();
         let mut child = start(
             program,

@@ -14,11 +14,12 @@ use quorlock_core::{
     AcquireRequest, CommandError, Config, Event, Fencing, Instant, NodeConfig, NodeId, Problem,
     RestartCheck, Ttl,
     commands::{
-        Answer, Command, Locks, NextStep, NodeOptions, NodeState, Operation, Reply, ServerInfo,
+        Answer, Command, Locks, NextStep, NodeOptions, NodeState, Operation, ServerInfo,
+        TimedAnswer,
     },
 };
-use quorlock_embedded::{Config as NodeSettings, Node, ServerTime};
-use quorlock_resp::{Decoder, Limits};
+use quorlock_embedded::{Node, ServerConfig, ServerTime};
+use quorlock_resp::{DecodeLimits, Decoder};
 use quorlock_tests::deployment::client_id;
 
 const EPOCH_MICROS: u64 = 1_700_000_000_000_000;
@@ -65,9 +66,9 @@ fn execute(node: &mut Node, millis: u64, command: &Command, options: &NodeOption
     command.encode(options, &mut input);
     let now = ServerTime::from_micros(EPOCH_MICROS + millis * 1_000);
     node.handle_input(now, connection, &mut input, &mut output);
-    let mut decoder = Decoder::new(Limits::DEFAULT);
+    let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
     let reply = decoder.decode(&output).unwrap().unwrap();
-    Reply::read(command.operation(), reply.value())
+    TimedAnswer::read(command.operation(), reply.value())
         .unwrap()
         .answer
 }
@@ -102,7 +103,7 @@ fn carry(set: &mut Locks, nodes: &mut [Node], on: &[usize], millis: u64) -> Comm
 fn a_late_acquire_does_not_shorten_an_extended_lease() {
     let start = ServerTime::from_micros(EPOCH_MICROS);
     let mut nodes: Vec<Node> = (0..3)
-        .map(|_| Node::new(NodeSettings::default(), start))
+        .map(|_| Node::new(ServerConfig::default(), start))
         .collect();
     let (mut first, mut second) = (set(1), set(2));
 

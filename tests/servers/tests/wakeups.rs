@@ -19,10 +19,10 @@ use std::env;
 use bytes::BytesMut;
 use fastrand::Rng;
 use quorlock_core::{
-    AcquireRequest, Client, Config, Conn, Event, Instant, Keys, LockId, NodeConfig, Output,
+    AcquireRequest, Config, Conn, CoreClient, Event, Instant, Keys, LockId, NodeConfig, Output,
     RestartCheck, Ttl, Wait,
 };
-use quorlock_embedded::{Config as NodeSettings, ConnectionId, Node, RunId, ServerTime};
+use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime};
 use quorlock_tests::deployment::client_id;
 
 /// A debug build is about ten times slower.
@@ -125,7 +125,7 @@ struct World {
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, What>,
     count: u64,
-    clients: Vec<Client>,
+    clients: Vec<CoreClient>,
     timers: Vec<Option<u64>>,
     links: Vec<Vec<Link>>,
     nodes: Vec<Node>,
@@ -141,9 +141,9 @@ impl World {
     fn new(seed: u64, choice: Choice) -> Self {
         let now = ServerTime::from_micros(EPOCH_MICROS);
         let node = |index| {
-            let settings = NodeSettings {
-                run_id: RunId::from_seed(index),
-                ..NodeSettings::default()
+            let settings = ServerConfig {
+                run_id: Incarnation::from_seed(index),
+                ..ServerConfig::default()
             };
             Node::new(settings, now)
         };
@@ -154,7 +154,7 @@ impl World {
             config.max_ttl = Ttl::new(TTL).expect("a lease");
             config.max_handovers = 4;
             config.timing.reconnect.longest = Duration::from_millis(50);
-            Client::new(config, Instant::ORIGIN).expect("a configuration that can work")
+            CoreClient::new(config, Instant::ORIGIN).expect("a configuration that can work")
         };
         Self {
             random: Rng::with_seed(seed),

@@ -1,7 +1,7 @@
 //! A simulated client: its process, its clock, and the locks of its applications.
 
 use quorlock_core::{
-    Client, ClusterConfig, Config, Endpoint, Fencing, Instant, LockId, NodeConfig, NodeId, Ttl,
+    ClusterConfig, Config, CoreClient, Endpoint, Fencing, Instant, LockId, NodeConfig, NodeId, Ttl,
 };
 
 use super::clock::ttl;
@@ -49,7 +49,7 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) struct Participant {
     /// The process; `None` before its start and while it is down.
-    pub(super) core: Option<Client>,
+    pub(super) core: Option<CoreClient>,
     /// The nodes that the client knows, by its own numbers for them.
     peers: Vec<Peer>,
     pub(super) clock: Clock,
@@ -114,7 +114,7 @@ impl Participant {
             config.fencing = Fencing::Off;
         }
         let now = self.clock.read(now);
-        self.core = Some(Client::new(config, now).expect("a valid configuration"));
+        self.core = Some(CoreClient::new(config, now).expect("a valid configuration"));
         self.peers.clear();
         self.life = life;
         self.paused_until = 0;

@@ -302,8 +302,8 @@ mod order_tests {
     use quorlock_core::{
         Instant, NodeSet,
         event::{
-            AcquireFailed, AcquireFailure, Acquired, Closed, ExtendFailed, Extended, Lost,
-            LostCause, Released, Verdict,
+            AcquireFailed, AcquireFailure, Acquired, Closed, ExtendFailed, Extended, LeaseLost,
+            LeaseLostCause, Released, Verdict,
         },
     };
 
@@ -346,11 +346,11 @@ mod order_tests {
             held_by_other: NONE,
             failed: NONE,
         };
-        let lost = Lost {
+        let lost = LeaseLost {
             lock,
             user_data: 0,
             valid_until: UNTIL,
-            cause: LostCause::Expired,
+            cause: LeaseLostCause::Expired,
         };
         let released = Released {
             lock,
@@ -411,7 +411,7 @@ mod verdict_tests {
     use super::*;
 
     /// Whether this verdict passes the check, for a lock on three nodes with a quorum of two.
-    fn told(verdict: Verdict, report: ReleaseReport, holding: usize, lost: bool) -> bool {
+    fn told(verdict: Verdict<Instant>, report: ReleaseReport, holding: usize, lost: bool) -> bool {
         let released = Released {
             lock: locks()[0],
             user_data: 0,

@@ -207,7 +207,7 @@ const fn failure(reason: AcquireFailure) -> &'static str {
 }
 
 /// The verdict on a release, for pictures.
-const fn told(verdict: Verdict) -> &'static str {
+const fn told(verdict: Verdict<quorlock_core::Instant>) -> &'static str {
     match verdict {
         Verdict::ExpiredEarlier => "release: expired earlier",
         Verdict::Unverified { .. } => "release: unverified",

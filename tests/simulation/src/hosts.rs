@@ -14,7 +14,7 @@ use std::time::Instant;
 use bytes::{Buf, BytesMut};
 use fastrand::Rng;
 use quorlock_driver::{Builder, Runtime, Stream, Task, Timer};
-use quorlock_embedded::{Config, ConnectionId, Keys, Node, RunId, ServerTime};
+use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime, StoredKeys};
 use smol::Executor;
 
 /// The age of the nodes: longer than any quarantine.
@@ -77,10 +77,10 @@ impl Hosts {
     #[must_use]
     pub fn new(nodes: usize, seed: u64) -> Self {
         let node = |index: usize| {
-            let config = Config {
+            let config = ServerConfig {
                 first_incarnation: false,
-                run_id: RunId::from_seed(index as u64),
-                ..Config::default()
+                run_id: Incarnation::from_seed(index as u64),
+                ..ServerConfig::default()
             };
             SimulatedNode {
                 node: Node::new(config, BEGIN.before(AGE)),
@@ -160,7 +160,7 @@ impl Hosts {
     pub fn restart_empty(&self, node: usize) {
         let mut state = self.state();
         let now = state.server_time();
-        state.nodes[node].node.restart(now, Keys::Lost);
+        state.nodes[node].node.restart(now, StoredKeys::Lost);
         for link in state.links.iter_mut().filter(|link| link.node == node) {
             link.close();
         }

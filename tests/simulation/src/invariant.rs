@@ -117,7 +117,9 @@ impl fmt::Display for Violation {
 pub(super) mod by_hand {
     use core::time::Duration;
 
-    use quorlock_core::{AcquireRequest, Client, Config, Instant, LockId, NodeConfig, Owner, Ttl};
+    use quorlock_core::{
+        AcquireRequest, Config, CoreClient, Instant, LockId, NodeConfig, Owner, Ttl,
+    };
 
     use super::{Checked, Invariant};
     use crate::client_id;
@@ -131,7 +133,7 @@ pub(super) mod by_hand {
     /// Two different locks.
     pub(crate) fn locks() -> [LockId; 2] {
         let config = Config::new([NodeConfig::new("a")], client_id(1), 1);
-        let mut client = Client::new(config, Instant::ORIGIN).unwrap();
+        let mut client = CoreClient::new(config, Instant::ORIGIN).unwrap();
         [(), ()].map(|()| {
             let request = AcquireRequest::new("key", Ttl::from_millis(1_000));
             client.acquire(Instant::ORIGIN, request).unwrap()

@@ -1,7 +1,7 @@
 //! A simulation in one thread: clients, nodes, links that delay and break, and a clock that jumps from one event to the next. A
 //! [`Plan`] decides everything: the same plan gives the same run.
 //!
-//! Clients and nodes are the code of the product: [`quorlock_core::Client`] and [`quorlock_embedded::Node`]. Only time, network
+//! Clients and nodes are the code of the product: [`quorlock_core::CoreClient`] and [`quorlock_embedded::Node`]. Only time, network
 //! and faults are simulated.
 //!
 //! ```text

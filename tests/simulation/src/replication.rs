@@ -3,7 +3,9 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use quorlock_embedded::{Config, Limits, Node, Offset, RunId, ServerTime, Snapshot};
+use quorlock_embedded::{
+    Incarnation, Node, Offset, ServerConfig, ServerLimits, ServerTime, Snapshot,
+};
 
 use super::clock::nanos;
 use super::invariant::Checked;
@@ -289,15 +291,15 @@ impl Server {
 }
 
 /// The run id of a node in one of its lives.
-pub(super) fn run_id_of(number: usize, life: usize) -> RunId {
-    RunId::from_seed((life as u64) << 32 | number as u64)
+pub(super) fn run_id_of(number: usize, life: usize) -> Incarnation {
+    Incarnation::from_seed((life as u64) << 32 | number as u64)
 }
 
 /// A node with a long uptime and lagging replicas.
 pub(super) fn node_of((number, life): (usize, usize), replicas: u8, now: ServerTime) -> Node {
-    let config = Config {
+    let config = ServerConfig {
         first_incarnation: false,
-        limits: Limits::DEFAULT,
+        limits: ServerLimits::DEFAULT,
         password: None,
         replicas,
         run_id: run_id_of(number, life),

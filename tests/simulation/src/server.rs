@@ -5,7 +5,9 @@ use core::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorlock_core::RestartCheck;
 use quorlock_core::server::{ARMED_KEY, script};
-use quorlock_embedded::{ConnectionId, Keys, Look, Node, Offset, Progress, RunId, ServerTime};
+use quorlock_embedded::{
+    ConnectionId, Incarnation, Look, Node, Offset, Progress, ServerTime, StoredKeys,
+};
 use quorlock_resp::encode;
 
 use super::clock::{nanos, ttl};
@@ -126,7 +128,7 @@ impl Server {
     }
 
     /// Arms the node, as an administrator does once, before the first lock.
-    fn arm(&mut self, now: ServerTime, run_id: RunId) {
+    fn arm(&mut self, now: ServerTime, run_id: Incarnation) {
         let connection = self.node.connect().expect("room for a connection");
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         let run_id = run_id.to_string();
@@ -316,8 +318,8 @@ impl Server {
     pub(super) fn restart(&mut self, now: u64, fault: usize, memory: Memory) {
         let time = self.time(now);
         let keys = match memory {
-            Memory::Kept => Keys::Kept,
-            Memory::Lost | Memory::Old(_) => Keys::Lost,
+            Memory::Kept => StoredKeys::Kept,
+            Memory::Lost | Memory::Old(_) => StoredKeys::Lost,
         };
         self.node.restart(time, keys);
         if let (Memory::Old(_), Some(disk)) = (memory, &self.snapshot)

@@ -5,7 +5,7 @@ use core::convert::Infallible;
 use std::collections::BinaryHeap;
 
 use bytes::BytesMut;
-use quorlock_core::{Client, Conn, Instant, LockId, Output};
+use quorlock_core::{Conn, CoreClient, Instant, LockId, Output};
 use quorlock_embedded::Offset;
 use quorlock_resp::Decoder;
 
@@ -236,7 +236,7 @@ impl<'p> World<'p> {
         core.handle_timeout(now);
         self.settle(client)?;
         let core = self.clients[client].core.as_ref();
-        check_timer(client, now, core.and_then(Client::poll_timeout))
+        check_timer(client, now, core.and_then(CoreClient::poll_timeout))
     }
 
     /// Polls a client until it has nothing more to do, and sets its timer.
@@ -278,7 +278,7 @@ impl<'p> World<'p> {
         Ok(())
     }
 
-    fn core(&mut self, client: usize) -> Option<&mut Client> {
+    fn core(&mut self, client: usize) -> Option<&mut CoreClient> {
         self.clients[client].core.as_mut()
     }
 
@@ -302,7 +302,7 @@ impl<'p> World<'p> {
 }
 
 /// The bytes that a client writes to a connection.
-fn take_output(core: &mut Client, conn: Conn) -> BytesMut {
+fn take_output(core: &mut CoreClient, conn: Conn) -> BytesMut {
     let mut output = BytesMut::new();
     let Ok(()) = core.write(conn, |bytes| {
         output.extend_from_slice(bytes);

@@ -22,10 +22,10 @@ use std::collections::btree_map::OccupiedEntry;
 use fastrand::Rng;
 use quorlock_core::event::Acquired;
 use quorlock_core::{
-    AcquireRequest, Client, ClientId, Config, Conn, Detached, Event, Fairness, Fencing,
+    AcquireRequest, ClientId, Config, Conn, CoreClient, Detached, Event, Fairness, Fencing,
     FencingToken, Instant, Keys, LockId, NodeConfig, Output, Ttl, Wait,
 };
-use quorlock_embedded::{MemoryConnection, MemoryNode, RunId, ServerTime};
+use quorlock_embedded::{Incarnation, MemoryConnection, MemoryNode, ServerTime};
 use quorlock_simulation::sweep::seeds;
 
 /// All times are in µs.
@@ -77,7 +77,7 @@ struct World {
     steps: BTreeMap<(u64, usize), Step>,
     scheduled: usize,
     nodes: Vec<MemoryNode>,
-    clients: Vec<Client>,
+    clients: Vec<CoreClient>,
     timeouts: Vec<u64>,
     links: BTreeMap<(usize, Conn), Link>,
     is_fair: bool,
@@ -111,8 +111,8 @@ impl World {
         let mut rng = Rng::with_seed(seed);
         let count = [1, 3, 3, 5][rng.usize(..4)];
         let node = |index| {
-            let run_id = RunId::from_seed(index);
-            let config = quorlock_embedded::Config {
+            let run_id = Incarnation::from_seed(index);
+            let config = quorlock_embedded::ServerConfig {
                 run_id,
                 ..Default::default()
             };
@@ -132,7 +132,7 @@ impl World {
             if !has_tokens {
                 config.fencing = Fencing::Off;
             }
-            Client::new(config, at(0)).unwrap()
+            CoreClient::new(config, at(0)).unwrap()
         });
         let clients: Vec<_> = clients.collect();
         let mut world = Self {

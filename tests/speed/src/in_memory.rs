@@ -7,7 +7,7 @@ use std::io;
 use std::time::Instant;
 
 use quorlock_driver::{Runtime, Stream, Task, Timer};
-use quorlock_embedded::{Config, MemoryConnection, MemoryNode, ServerTime};
+use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 use quorlock_tokio::TokioRuntime;
 
 use crate::commands::micros;
@@ -21,7 +21,7 @@ pub(crate) struct InMemory {
 
 impl InMemory {
     pub(crate) fn new(nodes: usize) -> Self {
-        let node = |_| MemoryNode::new(Config::default(), now());
+        let node = |_| MemoryNode::new(ServerConfig::default(), now());
         Self {
             nodes: (0..nodes).map(node).collect(),
             tokio: TokioRuntime::current().expect("a runtime"),

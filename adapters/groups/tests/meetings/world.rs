@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use core::time::Duration;
 use quorlock_core::{Instant, Wait};
-use quorlock_groups::{AllOrNothing, NextStep, Refused};
+use quorlock_groups::{AllOrNothing, PartStep, Refused};
 
 /// Bundles that want the same keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -219,13 +219,13 @@ impl World {
         } = &mut actors[actor];
         while let Some(order) = locks.poll_step() {
             match order {
-                NextStep::Acquired => {
+                PartStep::Acquired => {
                     for part in &*parts {
                         assert_eq!(table[part.key].0, Some(actor), "acquired, and not its own");
                     }
                     *has_all = true;
                 }
-                NextStep::Ask { part, wait } => {
+                PartStep::Ask { part, wait } => {
                     let waits = wait != Wait::Try;
                     let holds = parts.iter().any(|part| part.is_held);
                     let forever = wait == Wait::Forever;
@@ -235,8 +235,8 @@ impl World {
                     let number = part.asked;
                     part.requests.push_back(Request::Ask { number, waits });
                 }
-                NextStep::Failed { part } => panic!("{actor} gave up because of {part}"),
-                NextStep::GiveBack { part } => give_back(&mut parts[part]),
+                PartStep::Failed { part } => panic!("{actor} gave up because of {part}"),
+                PartStep::GiveBack { part } => give_back(&mut parts[part]),
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorlock_core::{
-    AcquireRequest, Client, ClusterConfig, Config, Conn, Endpoint, Event, Fairness, Fencing,
+    AcquireRequest, ClusterConfig, Config, Conn, CoreClient, Endpoint, Event, Fairness, Fencing,
     Instant, LockId, NodeId, Output, Replication, RestartCheck, Ttl, Wait, server::script,
 };
 
@@ -25,7 +25,7 @@ pub(crate) enum Wants {
 }
 
 pub(crate) struct World {
-    pub(crate) client: Client,
+    pub(crate) client: CoreClient,
     /// The last connection that the client has asked for, for each node.
     conns: BTreeMap<NodeId, Conn>,
     wants: Vec<Wants>,
@@ -49,7 +49,7 @@ impl World {
         config.restart_check = RestartCheck::Off;
         config.fencing = Fencing::Off;
         let now = Instant::ORIGIN;
-        let client = Client::new(config, now).unwrap();
+        let client = CoreClient::new(config, now).unwrap();
         Self {
             client,
             conns: BTreeMap::new(),

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::commands::{
-    AcquireReply, Answer, ArmReply, ClockSample, ExtendReply, FairQueue, Locks, NextStep,
-    NodeState, Operation, ReleaseReply, Request, RunId, ServerInfo,
+    AcquireReply, Answer, ArmReply, ClockSample, ExtendReply, FairQueue, Instruction, Locks,
+    NextStep, NodeState, Operation, ReleaseReply, RunId, ServerInfo,
 };
 use quorlock_core::event::{AcquireFailed, Acquired, Released};
 use quorlock_core::{
@@ -63,23 +63,23 @@ impl core::ops::DerefMut for Command {
 impl From<quorlock_core::commands::Command> for Command {
     fn from(inner: quorlock_core::commands::Command) -> Self {
         let nobody = Owner::new(CLIENT_ID, 0);
-        let (owner, from, ttl, token, queue) = match &inner.request {
-            Request::Acquire(claim) | Request::Repair(claim) => {
+        let (owner, from, ttl, token, queue) = match &inner.instruction {
+            Instruction::Acquire(claim) | Instruction::Repair(claim) => {
                 (claim.owner, None, claim.ttl, claim.token, claim.queue)
             }
-            Request::HandOver { from, to, .. } => {
+            Instruction::HandOver { from, to, .. } => {
                 (to.owner, Some(*from), to.ttl, to.token, to.queue)
             }
-            Request::Extend { owner, ttl } => (*owner, None, *ttl, None, None),
-            Request::Release { owner, queue } => (*owner, None, Ttl::MAX, None, *queue),
-            Request::Count(claim) | Request::Set(claim) => {
+            Instruction::Extend { owner, ttl } => (*owner, None, *ttl, None, None),
+            Instruction::Release { owner, queue } => (*owner, None, Ttl::MAX, None, *queue),
+            Instruction::Count(claim) | Instruction::Set(claim) => {
                 (claim.owner, None, claim.ttl, claim.token, None)
             }
-            Request::Arm
-            | Request::Clock
-            | Request::Inspect
-            | Request::Subscribe
-            | Request::Unsubscribe => (nobody, None, Ttl::MAX, None, None),
+            Instruction::Arm
+            | Instruction::Clock
+            | Instruction::Inspect
+            | Instruction::Subscribe
+            | Instruction::Unsubscribe => (nobody, None, Ttl::MAX, None, None),
         };
         Self {
             inner,

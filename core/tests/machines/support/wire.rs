@@ -4,7 +4,7 @@ use core::convert::Infallible;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, Client, Config, Conn, Event, Instant, Output, Ttl, Wait, server::script,
+    AcquireRequest, Config, Conn, CoreClient, Event, Instant, Output, Ttl, Wait, server::script,
 };
 use quorlock_resp::{Decoder, Value};
 
@@ -18,7 +18,7 @@ pub(crate) const RUN: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 pub(crate) struct Wire {
     /// The last connection that the client has asked for.
     pub(crate) conn: Conn,
-    pub(crate) client: Client,
+    pub(crate) client: CoreClient,
     pub(crate) now: Instant,
     outputs: Outputs,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
-    fn take_from(&mut self, client: &mut Client) {
+    fn take_from(&mut self, client: &mut CoreClient) {
         loop {
             match client.poll() {
                 Output::Event(event) => self.events.push_back(event),
@@ -44,19 +44,19 @@ impl Outputs {
     }
 
     /// The next output that concerns a connection.
-    pub(crate) fn connection(&mut self, client: &mut Client) -> Option<Output> {
+    pub(crate) fn connection(&mut self, client: &mut CoreClient) -> Option<Output> {
         self.take_from(client);
         self.connections.pop_front()
     }
 
-    pub(crate) fn events(&mut self, client: &mut Client) -> Vec<Event> {
+    pub(crate) fn events(&mut self, client: &mut CoreClient) -> Vec<Event> {
         self.take_from(client);
         self.events.drain(..).collect()
     }
 }
 
 /// The bytes that the client writes to a connection.
-pub(crate) fn written(client: &mut Client, conn: Conn) -> String {
+pub(crate) fn written(client: &mut CoreClient, conn: Conn) -> String {
     let mut out = Vec::new();
     let Ok(()) = client.write(conn, |bytes| {
         out.extend_from_slice(bytes);
@@ -68,7 +68,7 @@ pub(crate) fn written(client: &mut Client, conn: Conn) -> String {
 
 impl Wire {
     pub(crate) fn new(config: Config) -> Self {
-        let client = Client::new(config, Instant::ORIGIN).unwrap();
+        let client = CoreClient::new(config, Instant::ORIGIN).unwrap();
         Self {
             conn: Conn::from_bits(0),
             client,

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::{Endpoint, server::HashSlot};
-use quorlock_embedded::{ClusterView, Config, ConnectionId, Node, ServerTime};
+use quorlock_embedded::{ClusterView, ConnectionId, Node, ServerConfig, ServerTime};
 use quorlock_resp::encode;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of};
@@ -52,7 +52,7 @@ struct Pair {
 
 impl Pair {
     fn of(servers: &[Server], place: usize) -> Self {
-        let mut twin = Node::new(Config::default(), NOW);
+        let mut twin = Node::new(ServerConfig::default(), NOW);
         let mut view = ClusterView::new(endpoint(&servers[place]));
         for (home, server) in servers.iter().take(PRIMARIES).enumerate() {
             let mut slots = (0..HashSlot::COUNT).filter(|slot| home_of(*slot) == home);

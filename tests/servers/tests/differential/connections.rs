@@ -5,7 +5,7 @@ use core::ops::RangeInclusive;
 use bytes::BytesMut;
 use fastrand::Rng;
 use quorlock_embedded::ServerTime;
-use quorlock_resp::{Decoder, Limits, Value};
+use quorlock_resp::{DecodeLimits, Decoder, Value};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Options;
 
@@ -195,7 +195,7 @@ pub(crate) fn malformed(pair: &Pair, rng: &mut Rng) {
 
 /// Compares the replies of the embedded node with those of the server, and the end of the connection.
 fn compare(twins: &mut Twins, output: &mut BytesMut, told: &[u8], now: ServerTime) {
-    let mut decoder = Decoder::new(Limits::DEFAULT);
+    let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
     while let Some(embedded) = decoder.decode_frame(output).expect("a sound reply") {
         let real = twins.real.receive();
         let real = real.unwrap_or_else(|error| panic!("{error} after {}", told.escape_ascii()));

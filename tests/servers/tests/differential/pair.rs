@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::path::Path;
 
 use bytes::BytesMut;
-use quorlock_embedded::{Config, Limits, MemoryConnection, MemoryNode, RunId, ServerTime};
+use quorlock_embedded::{
+    Incarnation, MemoryConnection, MemoryNode, ServerConfig, ServerLimits, ServerTime,
+};
 use quorlock_resp::{Decoder, Frame, Value, encode};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Options, Server};
@@ -41,17 +43,17 @@ impl Pair {
         let mut connection = Connection::to(&server);
         connection.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
         let wording = Wording::of(connection.call(&["INFO", "server"]).bytes());
-        let config = Config {
+        let config = ServerConfig {
             first_incarnation: true,
             // the default limits of a server, as far as the test can reach them
-            limits: Limits {
+            limits: ServerLimits {
                 bulk: 512 << 20,
                 request: 1 << 30,
-                ..Limits::DEFAULT
+                ..ServerLimits::DEFAULT
             },
             password: password.map(|password| password.to_owned().into()),
             replicas: 0,
-            run_id: RunId::from_seed(0),
+            run_id: Incarnation::from_seed(0),
         };
         let node = MemoryNode::new(config, ServerTime::from_micros(START));
         Self {
@@ -75,7 +77,7 @@ impl Pair {
     /// Opens a connection to each server.
     pub(crate) fn connect(&self) -> Twins {
         Twins {
-            decoder: Decoder::new(quorlock_resp::Limits::DEFAULT),
+            decoder: Decoder::new(quorlock_resp::DecodeLimits::DEFAULT),
             embedded: self.node.connect().expect("room for a connection"),
             log: VecDeque::new(),
             real: Connection::open(self.server.address()).expect("connecting to the server"),

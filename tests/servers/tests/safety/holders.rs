@@ -159,7 +159,7 @@ fn a_stale_holder_writes_nothing(plain: &Options) {
     assert_eq!(first.line(), "fenced write taken: false");
     assert_eq!(
         first.line(),
-        format!("release: {:?}", Verdict::ExpiredEarlier)
+        format!("release: {:?}", Verdict::<()>::ExpiredEarlier)
     );
     let read = |connection: &mut Connection, key| connection.call(&["GET", key]);
     assert_eq!(

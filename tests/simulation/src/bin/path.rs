@@ -21,7 +21,7 @@ use std::fs;
 use std::process::Command;
 
 use quorlock_core::{
-    AcquireRequest, Client, Config, Conn, Event, Instant, NodeConfig, Output, Ttl,
+    AcquireRequest, Config, Conn, CoreClient, Event, Instant, NodeConfig, Output, Ttl,
 };
 use quorlock_embedded::{MemoryConnection, MemoryNode, ServerTime};
 use quorlock_simulation::client_id;
@@ -60,7 +60,7 @@ fn one_lock(world: &mut World) {
 
 /// A client and its nodes, all connected.
 struct World {
-    client: Client,
+    client: CoreClient,
     now: Instant,
     nodes: BTreeMap<Conn, MemoryConnection>,
 }
@@ -70,7 +70,7 @@ impl World {
         let nodes = ["a", "b", "c"].map(NodeConfig::new);
         let config = Config::new(nodes, client_id(1), 1);
         let mut world = Self {
-            client: Client::new(config, Instant::ORIGIN).expect("a configuration"),
+            client: CoreClient::new(config, Instant::ORIGIN).expect("a configuration"),
             now: Instant::ORIGIN,
             nodes: BTreeMap::new(),
         };
@@ -83,7 +83,7 @@ impl World {
         loop {
             match self.client.poll() {
                 Output::Connect(conn) => {
-                    let config = quorlock_embedded::Config::default();
+                    let config = quorlock_embedded::ServerConfig::default();
                     let started = ServerTime::from_micros(1_700_000_000_000_000);
                     let connection = MemoryNode::new(config, started).connect();
                     self.nodes.insert(conn, connection.expect("a connection"));
