@@ -202,14 +202,15 @@ impl Context {
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
-        if let Some(released) = release.settle(self.now) {
-            self.events.push_back(Event::Released(released));
-        }
+        let released = release.settle(self.now);
         if release.unconfirmed().is_empty() {
             self.releases.remove(id);
         } else {
             let next = release.next_deadline(self.now);
             self.releases.set_timer(id, next);
+        }
+        if let Some(released) = released {
+            self.emit(Event::Released(released));
         }
     }
 

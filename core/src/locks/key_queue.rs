@@ -16,7 +16,6 @@ use super::table::Table;
 use crate::lock::acquire::State;
 use crate::lock::contention::Contention;
 use crate::lock::context::Context;
-use crate::lock::lease::Lease;
 use crate::nodes::id::NodeSet;
 use crate::time::Instant;
 use crate::util::slab::{Id, Slab};
@@ -120,9 +119,9 @@ impl KeyQueues {
         *self.by_key.entry(key.clone()).or_insert_with(|| {
             self.queues.insert(|queue| KeyQueue {
                 key: key.clone(),
-                front: locks
-                    .alone_with(key)
-                    .inspect(|lock| locks.set_queue(*lock, Some(queue))),
+                front: locks.alone_with(key).inspect(|lock| {
+                    locks.set_queue(*lock, Some(queue));
+                }),
                 waiting: BTreeMap::new(),
                 handovers: 0,
                 contention: Contention::NONE,
@@ -145,8 +144,7 @@ impl KeyQueues {
     /// Removes a lock from its queue. If it was at the front, returns the queue: the caller must call the next lock after it has
     /// sent the release of this one.
     pub(super) fn leave(&mut self, locks: &mut Table, cx: &Context, id: Id) -> Option<Id> {
-        let queue_id = locks.queue(id);
-        locks.set_queue(id, None);
+        let queue_id = locks.set_queue(id, None);
         let queue = self.queues.get_mut(queue_id?)?;
         if let Some(acquisition) = locks.acquisition(id) {
             if let State::Queued(place) = acquisition.state {
@@ -161,13 +159,15 @@ impl KeyQueues {
     }
 
     /// The lock at the front was granted. It needs no messages any more, and the queue keeps what it has learned.
-    pub(super) fn grant_front(&mut self, locks: &mut Table, cx: &Context, id: Id, lease: Lease) {
-        if let Some(queue) = self.queues.get_mut(id)
-            && let Some(front) = queue.front
-            && let Some(acquisition) = locks.acquisition(front)
-        {
-            queue.contention = acquisition.history().contention;
-            locks.grant(front, lease);
+    pub(super) fn on_granted(
+        &mut self,
+        locks: &Table,
+        cx: &Context,
+        id: Id,
+        contention: Contention,
+    ) {
+        if let Some(queue) = self.queues.get_mut(id) {
+            queue.contention = contention;
             self.tidy(locks, cx, id);
         }
     }

@@ -498,7 +498,7 @@ impl Locks {
             self.cx.clock_went_back = Some(latest);
             for id in self.table.entries.ids() {
                 self.holding(id, |lease, cx| {
-                    lease.lose(cx, LeaseLostCause::ClockWentBack)
+                    lease.lose(cx, LeaseLostCause::ClockWentBack);
                 });
             }
         }
@@ -527,10 +527,16 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         let (id, attempt) = (command.sender, (node, command.attempt));
-        if self.table.lease(id).is_some() {
-            self.holding(id, |lease, cx| lease.on_late_answer(cx, attempt, answer));
-        } else {
-            self.acquiring(id, |lock, cx| lock.on_answer(cx, attempt, answer));
+        let next = self.table.with(id, |lock| match lock {
+            Lock::Acquiring(acquisition) => acquisition.on_answer(&mut self.cx, attempt, answer),
+            Lock::Held(lease) => {
+                lease.on_late_answer(&self.cx, attempt, answer);
+                Next::Stay
+            }
+            Lock::Lost(_) => Next::Stay,
+        });
+        if let Some(next) = next {
+            self.follow_up(id, next);
         }
     }
 
@@ -547,11 +553,9 @@ impl Locks {
                 if lease.keys.are_several() {
                     self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 }
-                match self.table.queue(id) {
-                    Some(queue) => self
-                        .queues
-                        .grant_front(&mut self.table, &self.cx, queue, lease),
-                    None => self.table.grant(id, lease),
+                if let Some((queue, contention)) = self.table.grant(id, lease) {
+                    self.queues
+                        .on_granted(&self.table, &self.cx, queue, contention);
                 }
                 // the next lock joins the queues of the nodes while this one holds the lock
                 if is_fair && let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
@@ -573,13 +577,12 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let report_by = report.then(|| self.cx.now + self.cx.config.timing.release_timeout);
-        let was_granted = self.table.lease(id).is_some();
-        let release = self.table.with(id, |lock| match lock {
-            Lock::Acquiring(acquisition) => acquisition.cancel(&self.cx),
-            Lock::Held(lease) | Lock::Lost(lease) => Some(lease.release(report_by)),
+        let ended = self.table.with(id, |lock| match lock {
+            Lock::Acquiring(acquisition) => (acquisition.cancel(&self.cx), false),
+            Lock::Held(lease) | Lock::Lost(lease) => (Some(lease.release(report_by)), true),
         });
         let queue = self.forget(id);
-        if let Some(mut release) = release.flatten() {
+        if let Some((Some(mut release), was_granted)) = ended {
             if let Some(until) = done_until {
                 // nodes that have not granted the lock need the mark as well, because others may lose it
                 let voters = self.cx.group(&release.keys, release.asked).voters;

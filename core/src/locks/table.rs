@@ -2,9 +2,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::mem;
 
 use crate::keys::{Keys, crc16};
 use crate::lock::acquire::Acquisition;
+use crate::lock::contention::Contention;
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
 use crate::request::AcquireRequest;
@@ -46,6 +48,15 @@ enum Position {
     InQueue(Id),
     /// It waits for no other lock, and no other lock waits for it.
     Outside,
+}
+
+impl Position {
+    const fn queue(self) -> Option<Id> {
+        match self {
+            Self::InQueue(queue) => Some(queue),
+            Self::Alone(_) | Self::Outside => None,
+        }
+    }
 }
 
 /// A lock in one of its phases.
@@ -94,23 +105,32 @@ impl Table {
         (id, position != Position::Outside)
     }
 
-    /// Lets a lock act, and then sets its timer. `None` if the lock has ended.
-    pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
-        let (result, deadline) = match &mut self.entries.get_mut(id)?.stage {
-            Stage::Acquiring(name) => {
-                let acquisition = self.acquisitions.get_mut(*name)?;
-                (
-                    act(Lock::Acquiring(acquisition)),
-                    acquisition.next_deadline(),
-                )
-            }
-            Stage::Granted(lease) if lease.is_held => {
-                (act(Lock::Held(lease)), lease.next_deadline())
-            }
-            Stage::Granted(lease) => return Some(act(Lock::Lost(lease))),
+    /// Finds a lock and changes it, and then sets its timer. `None` if the lock has ended. Each change of a lock goes through
+    /// this function, so its timer is always right.
+    fn change<T>(
+        &mut self,
+        id: Id,
+        act: impl FnOnce(&mut TableEntry, &mut Slab<Acquisition>) -> Option<T>,
+    ) -> Option<T> {
+        let entry = self.entries.get_mut(id)?;
+        let result = act(entry, &mut self.acquisitions);
+        let deadline = match &entry.stage {
+            Stage::Acquiring(name) => self.acquisitions.get(*name)?.next_deadline(),
+            Stage::Granted(lease) => lease.next_deadline(),
         };
         self.entries.set_timer(id, deadline);
-        Some(result)
+        result
+    }
+
+    /// Lets a lock act. `None` if it has ended.
+    pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
+        self.change(id, |entry, acquisitions| {
+            Some(act(match &mut entry.stage {
+                Stage::Acquiring(name) => Lock::Acquiring(acquisitions.get_mut(*name)?),
+                Stage::Granted(lease) if lease.is_held => Lock::Held(lease),
+                Stage::Granted(lease) => Lock::Lost(lease),
+            }))
+        })
     }
 
     /// Lets a lock act if it is not granted yet.
@@ -141,15 +161,18 @@ impl Table {
         }
     }
 
-    /// Replaces the acquisition of a lock by its lease.
-    pub(super) fn grant(&mut self, id: Id, lease: Lease) {
-        self.entries.set_timer(id, lease.next_deadline());
-        if let Some(entry) = self.entries.get_mut(id)
-            && let Stage::Acquiring(name) = entry.stage
-        {
-            self.acquisitions.remove(name);
+    /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, and what the lock has
+    /// learned about other clients.
+    pub(super) fn grant(&mut self, id: Id, lease: Lease) -> Option<(Id, Contention)> {
+        self.change(id, |entry, acquisitions| {
+            let Stage::Acquiring(name) = entry.stage else {
+                return None;
+            };
+            let contention = acquisitions.get(name)?.history().contention;
+            acquisitions.remove(name);
             entry.stage = Stage::Granted(lease);
-        }
+            Some((entry.position.queue()?, contention))
+        })
     }
 
     pub(super) fn remove(&mut self, id: Id) {
@@ -173,22 +196,20 @@ impl Table {
 
     /// The key queue of a lock.
     pub(super) fn queue(&self, id: Id) -> Option<Id> {
-        match self.entries.get(id)?.position {
-            Position::InQueue(queue) => Some(queue),
-            Position::Alone(_) | Position::Outside => None,
-        }
+        self.entries.get(id)?.position.queue()
     }
 
-    /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more.
-    pub(super) fn set_queue(&mut self, id: Id, queue: Option<Id>) {
-        let Some(entry) = self.entries.get_mut(id) else {
-            return;
-        };
-        if let Position::Alone([high, low]) = entry.position
+    /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more. Returns its former queue.
+    pub(super) fn set_queue(&mut self, id: Id, queue: Option<Id>) -> Option<Id> {
+        let position = queue.map_or(Position::Outside, Position::InQueue);
+        let former = self.change(id, |entry, _| {
+            Some(mem::replace(&mut entry.position, position))
+        })?;
+        if let Position::Alone([high, low]) = former
             && let Some(similar) = self.alone.get_mut(&high)
         {
             similar.retain(|(other, _)| *other != low);
         }
-        entry.position = queue.map_or(Position::Outside, Position::InQueue);
+        former.queue()
     }
 }

@@ -157,10 +157,7 @@ fn a_stale_holder_writes_nothing(plain: &Options) {
     first.signal(Signal::CONT);
     assert_eq!(first.line(), "lost is ready: true");
     assert_eq!(first.line(), "fenced write taken: false");
-    assert_eq!(
-        first.line(),
-        format!("release: {:?}", Verdict::<()>::ExpiredEarlier)
-    );
+    assert_eq!(first.line(), "release: ExpiredEarlier");
     let read = |connection: &mut Connection, key| connection.call(&["GET", key]);
     assert_eq!(
         read(&mut connection, "fenced").value(),
