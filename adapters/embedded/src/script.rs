@@ -412,6 +412,9 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
     for place in released {
         run.publish(locks.len() + place + 1, 2 * locks.len() + 1, b"free");
     }
+    if codes.iter().all(|code| *code == 1) {
+        return Ok(Response::Integer(1));
+    }
     Ok(Response::Array(
         codes.into_iter().map(Response::Integer).collect(),
     ))

@@ -271,7 +271,7 @@ fn a_script_stays_on_its_node() {
         String::from_utf8(output.to_vec()).unwrap()
     };
     assert_eq!(release(&mut second, BAR), "-MOVED 5061 10.0.0.1:7000\r\n");
-    assert_eq!(release(&mut second, FOO), "*1\r\n:1\r\n");
+    assert_eq!(release(&mut second, FOO), ":1\r\n");
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn a_lock_is_taken_held_extended_and_released() {
     let taken = b"*3\r\n:1\r\n:0\r\n:1700000001401000\r\n";
     assert_eq!(acquire(&mut other, b"b"), taken);
     assert_eq!(script(&mut one, RELEASE, &[b"a"]), b"*1\r\n:-1\r\n");
-    assert_eq!(script(&mut other, RELEASE, &[b"b"]), b"*1\r\n:1\r\n");
+    assert_eq!(script(&mut other, RELEASE, &[b"b"]), b":1\r\n");
     assert_eq!(script(&mut other, RELEASE, &[b"b"]), b"*1\r\n:0\r\n");
 }
 

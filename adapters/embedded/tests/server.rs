@@ -109,7 +109,7 @@ fn many_clients_exclude_each_other() {
                         b"lock",
                         owner.as_bytes(),
                     ]);
-                    assert_eq!(released.bytes(), b"*1\r\n:1\r\n");
+                    assert_eq!(released.bytes(), b":1\r\n");
                     rounds += 1;
                     done.fetch_add(1, Ordering::SeqCst);
                 }

@@ -20,7 +20,7 @@ use crate::time::Instant;
 use crate::wire::command::{CommandId, Operation};
 use crate::wire::replication::Replication;
 use crate::wire::reply::{
-    AcquireReply, Answer, CommandError, ExtendReply, TimedAnswer, UnexpectedReply,
+    AcquireReply, Answer, CommandError, ExtendReply, ReleaseReply, TimedAnswer, UnexpectedReply,
 };
 use crate::wire::server_error::ServerError;
 
@@ -236,6 +236,8 @@ impl Reader<'_> {
         {
             // if a counter was not raised, the client asks by script for each lock
             Answer::Count(Ok(usize::try_from(raised) == Ok(count)))
+        } else if operation == Operation::Release && value == Value::Integer(1) {
+            Answer::Release(Ok(ReleaseReply::Released))
         } else {
             self.found.unexpected = Some(UnexpectedReply { operation });
             Answer::none(operation, CommandError::ConnectionLost)

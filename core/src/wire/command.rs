@@ -235,7 +235,7 @@ impl Command {
     }
 
     /// Appends one call of the script for several releases. Only for nodes that [support
-    /// this](NodeOptions::takes_several_releases). The answer has a code for each release.
+    /// this](NodeOptions::takes_several_releases). The answer is 1 if all locks were released, or a code for each.
     pub(crate) fn encode_releases(releases: &[Self], out: &mut BytesMut) {
         let count = releases.len();
         script::RELEASE.begin_call(false, count, 2 * count, out);

@@ -1,29 +1,41 @@
 -- Releases locks.
 -- KEYS: locks
 -- ARGV: the owner of each, the channel of the waiters for each [, any text: the channels are those of the hash slot]
--- For each lock 1: released. 0: the key was gone. -1: another owner has it, and it stays.
-local holders = redis.call('MGET', unpack(KEYS))
-local own, codes = {}, {}
-for i, key in ipairs(KEYS) do
-  codes[i] = holders[i] and -1 or 0
-  if holders[i] == ARGV[i] then
-    codes[i] = 1
-    own[#own + 1] = key
+-- 1: all were released. Otherwise a list with a code for each lock:
+--   1: released. 0: the key was gone. -1: another owner has it, and it stays.
+local keys, args = KEYS, ARGV
+local count = #keys
+local holders = redis.call('MGET', unpack(keys))
+-- Usually all locks are ours. To build the two lists would then add a fifth to the time.
+local own, codes = keys, nil
+for i = 1, count do
+  if holders[i] ~= args[i] then
+    own, codes = {}, {}
+    break
+  end
+end
+if codes then
+  for i = 1, count do
+    codes[i] = holders[i] and -1 or 0
+    if holders[i] == args[i] then
+      codes[i] = 1
+      own[#own + 1] = keys[i]
+    end
   end
 end
 if #own > 0 then
   redis.call('DEL', unpack(own))
 end
-local is_sharded = ARGV[2 * #KEYS + 1]
--- To ask who waits for several locks costs less than a message for each.
+local is_sharded = args[2 * count + 1]
+-- One question for the subscribers of all channels costs less than a message on each.
 local waiters = {}
 if #own > 1 and not is_sharded then
-  waiters = redis.pcall('PUBSUB', 'NUMSUB', unpack(ARGV, #KEYS + 1, 2 * #KEYS))
+  waiters = redis.pcall('PUBSUB', 'NUMSUB', unpack(args, count + 1, 2 * count))
 end
-for i, code in ipairs(codes) do
-  if code == 1 and waiters[2 * i] ~= 0 then
+for i = 1, count do
+  if waiters[2 * i] ~= 0 and holders[i] == args[i] then
     -- a user who may not publish can still release: the waiters have timers
-    redis.pcall(is_sharded and 'SPUBLISH' or 'PUBLISH', ARGV[#KEYS + i], 'free')
+    redis.pcall(is_sharded and 'SPUBLISH' or 'PUBLISH', args[count + i], 'free')
   end
 end
-return codes
+return codes or 1

@@ -75,7 +75,7 @@ pub const INSPECT: Script = Script {
 
 /// Releases locks, which may belong to several owners.
 pub const RELEASE: Script = Script {
-    sha: "35ff482a1d5410407f964bbbdc3693e66ac814f3",
+    sha: "fa73046d6bc74a9f2cb0063abe9a4889e7c6d22b",
     text: include_str!("release.lua"),
 };
 

@@ -207,6 +207,17 @@ fn releases_that_come_together_are_one_call() {
 }
 
 #[test]
+fn a_single_1_confirms_all_releases_of_a_call() {
+    let (mut wire, _) = two_released();
+    wire.receive(":1\r\n");
+    assert_eq!(verdicts(&wire.events()), [Verdict::Verified; 2]);
+    // the script returns no other number
+    let (mut wire, _) = two_released();
+    wire.receive(":0\r\n");
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+}
+
+#[test]
 fn after_an_error_several_releases_are_repeated_one_by_one() {
     let (mut wire, _) = two_released();
     wire.receive("-NOPERM No permissions to access a key\r\n");
