@@ -210,13 +210,8 @@ impl Transport {
         self.taken >= READ_PER_WAKE
     }
 
-    /// Goes on connecting, or reads up to the limit. Returns true if the core has something to learn.
-    pub(crate) fn receive(
-        &mut self,
-        cx: &mut Context<'_>,
-        scratch: &mut [u8],
-        now: Instant,
-    ) -> bool {
+    /// Goes on connecting, or reads up to the limit.
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, scratch: &mut [u8], now: Instant) {
         if let SocketState::Connecting(connecting) = &mut self.state {
             match connecting.as_mut().poll(cx) {
                 Poll::Pending => {}
@@ -237,7 +232,6 @@ impl Transport {
             self.fail(&io::Error::other(words));
         }
         self.look(cx);
-        self.news.any()
     }
 
     /// Passes the credentials to the core, and asks for the next ones later. If there are none then, the connection goes on with
@@ -321,9 +315,8 @@ impl Transport {
         }
     }
 
-    /// Writes until the socket is full. Returns true if it has written something, or failed.
-    pub(crate) fn send(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut moved = false;
+    /// Writes until the socket is full.
+    pub(crate) fn send(&mut self, cx: &mut Context<'_>) {
         while let SocketState::Up(stream) = &mut self.state {
             if self.output.is_empty() || self.broken.is_some() {
                 break;
@@ -337,9 +330,7 @@ impl Transport {
                 Poll::Ready(Err(error)) => self.stop_writing(error),
                 Poll::Pending => break,
             }
-            moved = true;
         }
-        moved
     }
 
     /// Whether the connection takes more bytes from the core. The core limits those that it keeps.
@@ -394,16 +385,6 @@ impl Flood {
     /// The node may answer with as many bytes as were written to it.
     const fn wrote(&mut self, len: usize) {
         self.level = self.level.saturating_sub(len as u64);
-    }
-}
-
-impl TransportEvents {
-    const fn any(&self) -> bool {
-        self.credentials.is_some()
-            || self.connected
-            || self.received
-            || self.probed
-            || self.failed.is_some()
     }
 }
 

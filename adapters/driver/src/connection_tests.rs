@@ -48,8 +48,11 @@ fn receive(connection: &mut Transport) -> TransportEvents {
     connection.take_news()
 }
 
+/// Returns whether the socket has accepted bytes.
 fn send(connection: &mut Transport) -> bool {
-    connection.send(&mut Context::from_waker(Waker::noop()))
+    let before = connection.output.len();
+    connection.send(&mut Context::from_waker(Waker::noop()));
+    connection.output.len() < before
 }
 
 #[test]
@@ -161,9 +164,10 @@ fn what_belongs_to_an_old_connection_is_forgotten() {
         ..Script::default()
     });
     let mut cx = Context::from_waker(Waker::noop());
-    assert!(connection.receive(&mut cx, &mut [0; 100], Instant::now()));
+    connection.receive(&mut cx, &mut [0; 100], Instant::now());
+    assert!(connection.news.received);
     connection.disconnect();
     assert!(connection.input.is_empty() && connection.output.is_empty());
-    assert!(!connection.take_news().any());
-    assert!(!connection.receive(&mut cx, &mut [0; 100], Instant::now()));
+    let news = receive(&mut connection);
+    assert!(!news.received && news.failed.is_none());
 }

@@ -4,7 +4,7 @@
 //!        read every node ─> tell the core ─> time out ─> bytes, actions, events
 //!              ^                                                   │
 //!              └────────────── write every node <──────────────────┘
-//!                    again while something moved, then sleep
+//!                    again while work is left, then sleep
 //! ```
 //!
 //! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. It
@@ -79,8 +79,8 @@ struct Effects {
 }
 
 struct Activity {
-    /// The turn has read or written something, or the core had output.
-    moved: bool,
+    /// Another turn must follow: the core has more events or bytes, or a new connection must be polled.
+    unfinished: bool,
     /// Everything that has arrived was read.
     read: bool,
     /// A node has sent so much that the others have their turn first.
@@ -106,18 +106,21 @@ impl Driver {
     fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> Activity {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
-        let mut moved = false;
+
         let now = client.runtime.now();
         for connection in connections.iter_mut() {
-            moved |= connection.receive(cx, &mut self.scratch, now);
+            connection.receive(cx, &mut self.scratch, now);
         }
         let mut effects = mem::take(&mut self.effects);
-        moved |= self.consult(&mut connections, last, &mut effects);
+        self.consult(&mut connections, last, &mut effects);
+        let mut unfinished = effects.events.len() == EVENTS || !effects.connections.is_empty();
         for (output, address) in effects.connections.drain(..) {
             self.change(&mut connections, &output, address);
         }
         for connection in connections.iter_mut() {
-            moved |= connection.send(cx);
+            let was_full = !connection.takes_output();
+            connection.send(cx);
+            unfinished |= was_full && connection.takes_output();
         }
         let read = connections.iter().all(Transport::is_read);
         let rests = connections.iter().any(Transport::rests);
@@ -125,21 +128,18 @@ impl Driver {
         self.gathered = !effects.wakers.is_empty();
         self.tell(&mut effects);
         self.effects = effects;
-        Activity { moved, read, rests }
+        Activity {
+            unfinished,
+            read,
+            rests,
+        }
     }
 
-    /// Passes everything that has happened to the core, and collects its output. Returns true if the core had any. Nothing
-    /// else in this task calls the core.
-    fn consult(
-        &mut self,
-        connections: &mut [Transport],
-        last: bool,
-        effects: &mut Effects,
-    ) -> bool {
+    /// Passes everything that has happened to the core, and collects its output. Nothing else in this task calls the core.
+    fn consult(&mut self, connections: &mut [Transport], last: bool, effects: &mut Effects) {
         let client_tls = &self.client.cluster_tls;
         let mut shared = self.client.lock();
         let now = self.client.now();
-        let mut spoke = false;
         for connection in &mut *connections {
             let Some(conn) = connection.conn else {
                 continue;
@@ -170,7 +170,6 @@ impl Driver {
         let due = |at| at <= now && (last || read && at <= self.looked_at);
         if shared.core.poll_timeout().is_some_and(due) {
             shared.core.handle_timeout(now);
-            spoke = true;
         }
         let until = loop {
             let output = shared.core.poll();
@@ -184,7 +183,6 @@ impl Driver {
                     let state = shared.deliver(&event, &mut effects.wakers);
                     effects.events.push((event, state));
                     if effects.events.len() == EVENTS {
-                        spoke = true;
                         break self.deadline;
                     }
                 }
@@ -198,14 +196,12 @@ impl Driver {
                     });
                 }
             }
-            spoke = true;
         };
         if self.client.is_cluster && !effects.connections.is_empty() {
             self.client.learn_names(&shared.core);
         }
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();
-        spoke
     }
 
     /// Connects to a node, disconnects from it, or probes it.
@@ -308,19 +304,26 @@ impl Future for Driver {
         for _ in 0..TURNS {
             this.turns += 1;
             let last = this.turns >= TURNS;
-            let Activity { moved, read, rests } = this.turn(cx, last);
+            let Activity {
+                unfinished,
+                read,
+                rests,
+            } = this.turn(cx, last);
             if last {
                 this.turns = 0;
             }
             if this.closed {
                 return Poll::Ready(());
             }
+            // a node that has sent results for many callers needs no pause
+            let has_more_results = rests && this.gathered;
+            if !unfinished && !has_more_results && read && this.sleep(cx, rests).is_pending() {
+                this.turns = 0;
+                this.gathered = false;
+                return Poll::Pending;
+            }
             if this.gathered {
                 break;
-            }
-            if !moved && read && this.sleep(cx, rests).is_pending() {
-                this.turns = 0;
-                return Poll::Pending;
             }
         }
         cx.waker().wake_by_ref();
