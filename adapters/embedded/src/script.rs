@@ -485,6 +485,24 @@ fn places(queue: &[u8]) -> impl Iterator<Item = QueueEntry<'_>> {
     })
 }
 
+/// Writes a queue with the `others` and a new place for `waiter`, which lasts for `millis`.
+fn join_queue(
+    run: &mut Run<'_, '_>,
+    queue: &Bytes,
+    others: &[QueueEntry<'_>],
+    waiter: &Bytes,
+    millis: i64,
+) {
+    let us = run.us();
+    let ends = millis.saturating_mul(1_000).saturating_add(us);
+    let last = others.iter().map(|place| place.ends).fold(ends, i64::max);
+    let mut places: Vec<&[u8]> = others.iter().map(|place| place.text).collect();
+    let own = [waiter.as_ref(), b":", format!("{ends:016}").as_bytes()].concat();
+    places.push(&own);
+    // if there is no memory for the place, the reply is the same
+    let _ = run.set(queue, &places.concat(), ceil_millis(last - us));
+}
+
 fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
     if let Some(refusal) = run.refuse_command(2)? {
         return Ok(run.answer(refusal));
@@ -511,13 +529,7 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.granted());
     }
     if !waiter.is_empty() && others.len() < MOST {
-        let ends = run.number(9)?.saturating_mul(1_000).saturating_add(us);
-        let last = others.iter().map(|place| place.ends).fold(ends, i64::max);
-        let mut places: Vec<&[u8]> = others.iter().map(|place| place.text).collect();
-        let own = [waiter.as_ref(), b":", format!("{ends:016}").as_bytes()].concat();
-        places.push(&own);
-        // if there is no memory for the place, the reply is the same
-        let _ = run.set(queue, &places.concat(), ceil_millis(last - us));
+        join_queue(run, queue, &others, waiter, run.number(9)?);
     }
     Ok(run.answer(match first {
         Some(first) if held == 0 => (-6, ceil_millis(first.ends - us)),
@@ -534,11 +546,14 @@ fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let others: Vec<QueueEntry<'_>> = places(&text).filter(|it| it.waiter != waiter).collect();
     let had_place = places(&text).count() > others.len();
     let waiting = others.iter().filter(|place| place.ends > us);
-    let first = waiting.map(|place| place.waiter).min();
+    let mut first = waiting.map(|place| place.waiter).min();
     if released == 1 {
         run.redis(&[b"DEL", lock])?;
     }
-    if had_place && others.is_empty() {
+    if let Some(joins) = run.optional(3).filter(|_| others.len() < MOST) {
+        join_queue(run, queue, &others, joins, run.number(4)?);
+        first = first.into_iter().chain([joins.as_ref()]).min();
+    } else if had_place && others.is_empty() {
         run.redis(&[b"DEL", queue])?;
     } else if had_place {
         let places: Vec<&[u8]> = others.iter().map(|place| place.text).collect();
@@ -547,7 +562,7 @@ fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     }
     let was_first = first.is_some_and(|first| **waiter < *first);
     if released == 1 || (had_place && holder.is_none() && was_first) {
-        run.publish(3, 4, first.unwrap_or(b"free"));
+        run.publish(5, 6, first.unwrap_or(b"free"));
     }
     Ok(released.into())
 }

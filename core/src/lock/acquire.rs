@@ -202,7 +202,12 @@ impl Acquisition {
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.
-    pub(crate) fn take_over(&mut self, cx: &mut Context, release: PendingRelease) -> Next {
+    pub(crate) fn take_over(&mut self, cx: &mut Context, mut release: PendingRelease) -> Next {
+        if release.queue.is_some() {
+            // without a place, a later waiter could get the lock between the release and our acquire
+            let place = self.take_place(cx, release.asked);
+            release.successor = Some(Box::new(place.unwrap_or_default()));
+        }
         let ends = self.round_end(cx);
         self.begin_round(cx, ends, Contest::of(cx.now), Some(release))
     }
@@ -254,14 +259,14 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys, there is no
-    /// such script: the nodes get the release first, and then the acquire.
+    /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for
+    /// the next waiter of a fair queue, there is no such script: the nodes get the release first, and then the acquire.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
             return NodeSet::EMPTY;
         };
-        if release.keys.are_several() {
+        if release.keys.are_several() || release.successor.is_some() {
             cx.send_release(id, asked, false);
             return NodeSet::EMPTY;
         }

@@ -24,12 +24,13 @@ pub enum Fairness {
     #[default]
     Off,
     /// Waiters get the lock in the order of their requests, by the servers' time. Each node keeps a queue of up to 256 places for
-    /// each key. A client does not hand a lock over to its own next waiter, so
+    /// each key. A client does not prefer its own waiters, so
     /// [`Config::max_handovers`](crate::Config::max_handovers) has no effect. A single try does not get a lock that another
     /// client waits for.
     ///
-    /// The order depends on how well the clients know the servers' time, and is lost if nodes lose their queues. Mutual exclusion
-    /// does not depend on it.
+    /// The order depends on how well the clients know the servers' time, and is lost if nodes lose their queues. A waiter gets its
+    /// place only when the lock before it in its own client ends. So it can be overtaken once if the key of that lock is deleted, or
+    /// if its release must be sent again. Mutual exclusion does not depend on the order.
     Queue {
         /// How long a place in the queue lasts, at least 10 ms. The waiter renews it two to four times in that time. A crashed
         /// client can hold up the others for this long.
@@ -56,7 +57,7 @@ impl Fairness {
 }
 
 /// What a command asks of the fair queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FairQueue {
     /// An acquire adds this waiter to the queue if the node refuses it. A release removes it. A single try has no place in the
     /// queue.
@@ -71,6 +72,15 @@ impl FairQueue {
             Some(waiter) => encode::bulk(out, &waiter.text()),
             None => encode::bulk(out, b""),
         }
+    }
+
+    /// Appends the waiter, and the length of its place in milliseconds.
+    pub(crate) fn encode_place(self, out: &mut BytesMut) {
+        self.encode_waiter(out);
+        encode::bulk_integer(
+            out,
+            i64::try_from(self.place.as_millis()).unwrap_or(i64::MAX),
+        );
     }
 }
 

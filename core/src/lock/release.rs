@@ -3,6 +3,7 @@
 //! A release starts when a lock is given back or cancelled, and after a lost round. It lives on after its lock. If a connection
 //! ends, the client sends the release again on the next one.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) struct PendingRelease {
     pub(crate) owner: Owner,
     /// The fair queue of the lock, and the waiter to take out of it.
     pub(crate) queue: Option<FairQueue>,
+    /// A waiter that joins the fair queue. A release that is sent again leaves it out, because it may have given up since.
+    pub(crate) successor: Option<Box<FairQueue>>,
     /// Every node that may have our key.
     pub(crate) asked: NodeSet,
     /// Nodes that certainly had our key.
@@ -100,6 +103,7 @@ impl PendingRelease {
             keys,
             owner,
             queue: None,
+            successor: None,
             asked,
             held: NodeSet::EMPTY,
             pending: NodeSet::EMPTY,
@@ -139,6 +143,7 @@ impl PendingRelease {
         };
         self.unsent = self.unsent.difference(to);
         self.pending = self.pending.union(to);
+        let successor = self.successor.take().map(|it| *it);
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
             full_text,
@@ -169,12 +174,12 @@ impl PendingRelease {
             delete_on = to.difference(give_on);
         }
         if !delete_on.is_empty() {
-            let (owner, queue) = (self.owner, self.queue);
-            commands.push_back(command(
-                id,
-                delete_on,
-                Instruction::Release { owner, queue },
-            ));
+            let release = Instruction::Release {
+                owner: self.owner,
+                queue: self.queue,
+                successor,
+            };
+            commands.push_back(command(id, delete_on, release));
         }
     }
 

@@ -478,7 +478,7 @@ impl Locks {
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
-    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, or locks with a fair queue.
+    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys.
     #[must_use]
     pub fn holds_any(&self, keys: &Keys) -> bool {
         keys.iter().any(|key| {
@@ -549,17 +549,12 @@ impl Locks {
             }
             Next::FailQueued(reason) => self.fail_queued(id, reason),
             Next::Granted(lease) => {
-                let is_fair = lease.places.is_some();
                 if lease.keys.are_several() {
                     self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 }
                 if let Some((queue, contention)) = self.table.grant(id, lease) {
                     self.queues
                         .on_granted(&self.table, &self.cx, queue, contention);
-                }
-                // the next lock joins the queues of the nodes while this one holds the lock
-                if is_fair && let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
-                    self.call_next(queue, None);
                 }
             }
             Next::Stay => {}

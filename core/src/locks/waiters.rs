@@ -79,6 +79,8 @@ impl Locks {
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
     /// a single command, and wakes no other client in vain. After [`Config::max_handovers`](crate::Config) in a row, the lock is
     /// released for all clients, and the next lock here lets them go first.
+    ///
+    /// With fair queues, the next lock sends its acquire right behind the release, and gets the key only if it is first.
     pub(super) fn hand_over(&mut self, free: Id, release: PendingRelease) {
         let limit = self.cx.config.max_handovers;
         let queue = self.queues.get_mut(free);
@@ -88,7 +90,9 @@ impl Locks {
             self.call_next(free, None);
             return;
         };
-        if queue.handovers >= limit {
+        // with fair queues, the nodes decide which waiter is next
+        let is_fair = release.queue.is_some();
+        if !is_fair && queue.handovers >= limit {
             queue.handovers = 0;
             let head_start = self.cx.round_time * HEAD_START;
             self.cx.start_release(release);
@@ -96,7 +100,7 @@ impl Locks {
             self.call_next(free, Some(self.cx.now + pause));
             return;
         }
-        queue.handovers += 1;
+        queue.handovers += u32::from(!is_fair);
         queue.advance(&mut self.table);
         self.acquiring(next, |lock, cx| lock.take_over(cx, release));
     }

@@ -94,6 +94,8 @@ pub enum Instruction {
         owner: Owner,
         /// The waiter to take out of the fair queue, if there is one.
         queue: Option<FairQueue>,
+        /// The next waiter of this client. It joins the fair queue before the node names the first waiter.
+        successor: Option<FairQueue>,
     },
     /// Take the lock again on a node that has lost the key, while the other nodes have it.
     Repair(Claim),
@@ -284,14 +286,18 @@ impl Command {
             Instruction::Release {
                 owner,
                 queue: Some(queue),
+                successor,
             } => {
-                self.begin(script::RELEASE_FAIR, 2, 3 + sharded, out);
+                self.begin(script::RELEASE_FAIR, 2, 5 + sharded, out);
                 encode_name(out, key, QUEUE);
                 encode::bulk(out, &owner.text());
                 queue.encode_waiter(out);
+                successor.unwrap_or_default().encode_place(out);
                 self.encode_channels(node, out);
             }
-            Instruction::Release { owner, queue: None } => {
+            Instruction::Release {
+                owner, queue: None, ..
+            } => {
                 self.begin(script::RELEASE, count, 2 * count + sharded, out);
                 for _ in 0..count {
                     encode::bulk(out, &owner.text());
@@ -363,9 +369,7 @@ impl Command {
                 self.encode_channels(node, out);
             }
         } else if let Some(queue) = claim.queue {
-            queue.encode_waiter(out);
-            let place = u64::try_from(queue.place.as_millis()).unwrap_or(u64::MAX);
-            encode::bulk_integer(out, integer_of(place));
+            queue.encode_place(out);
         }
     }
 

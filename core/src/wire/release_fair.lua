@@ -1,6 +1,6 @@
 -- Releases a lock with a queue (see acquire_fair.lua), and takes a waiter out of the queue.
--- KEYS: lock, queue. ARGV: owner, name of the waiter that leaves ('': none), channel of the waiters
---   [, any text: the channel is one of the hash slot].
+-- KEYS: lock, queue. ARGV: owner, name of the waiter that leaves ('': none), name of a waiter that joins ('': none),
+--   ms for which its place lasts, channel of the waiters [, any text: the channel is one of the hash slot].
 -- 1: released. 0: the key was gone. -1: another owner has it, and it stays.
 -- If the lock is free then, the message names the first waiter in the queue.
 local time = redis.call('TIME')
@@ -11,7 +11,7 @@ if holder then
   released = holder == ARGV[1] and 1 or -1
 end
 local text = redis.call('GET', KEYS[2]) or ''
-local places, first, left = {}, nil, false
+local places, last, first, left = {}, us, nil, false
 for at = 1, #text, 83 do
   local place = string.sub(text, at, at + 82)
   local waiter = string.sub(place, 1, 66)
@@ -20,6 +20,7 @@ for at = 1, #text, 83 do
   else
     places[#places + 1] = place
     local till = tonumber(string.sub(place, 68)) or 0
+    last = math.max(last, till)
     if till > us and (not first or waiter < first) then
       first = waiter
     end
@@ -28,7 +29,16 @@ end
 if released == 1 then
   redis.call('DEL', KEYS[1])
 end
-if left and #places == 0 then
+local joins = ARGV[3]
+if joins ~= '' and #places < 256 then
+  local till = us + tonumber(ARGV[4]) * 1000
+  places[#places + 1] = joins .. ':' .. string.format('%016.0f', till)
+  local keep = math.ceil((math.max(last, till) - us) / 1000)
+  redis.pcall('SET', KEYS[2], table.concat(places), 'PX', string.format('%.0f', keep))
+  if not first or joins < first then
+    first = joins
+  end
+elseif left and #places == 0 then
   redis.call('DEL', KEYS[2])
 elseif left then
   -- a place that stays ends by itself
@@ -36,6 +46,6 @@ elseif left then
 end
 if released == 1 or (left and not holder and first and ARGV[2] < first) then
   -- a user who may not publish can still release: the waiters have timers
-  redis.pcall(ARGV[4] and 'SPUBLISH' or 'PUBLISH', ARGV[3], first or 'free')
+  redis.pcall(ARGV[6] and 'SPUBLISH' or 'PUBLISH', ARGV[5], first or 'free')
 end
 return released

@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "54c9f727c664f5cd4717365faa8bbedaf5c63b0c",
+    sha: "90c536676bafaf2a9806024beb87be7811e4bc3c",
     text: include_str!("release_fair.lua"),
 };
 

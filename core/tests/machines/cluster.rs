@@ -693,7 +693,7 @@ fn without_a_cluster_all_nodes_vote_on_every_key() {
 fn a_release_publishes_on_the_channel_of_the_slot() {
     for (mut world, script, arguments) in [
         (World::halves(), script::RELEASE, 3),
-        (World::fair_halves(), script::RELEASE_FAIR, 4),
+        (World::fair_halves(), script::RELEASE_FAIR, 6),
     ] {
         let lock = world.acquire("foo", Wait::Try);
         world.sent("b");

@@ -3,12 +3,14 @@
 use core::time::Duration;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{ClockSample, FairQueue, Operation, ServerInfo, WaiterId};
+use quorlock_core::commands::{
+    Answer, ClockSample, FairQueue, Instruction, Operation, ServerInfo, WaiterId,
+};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::server::script;
 use quorlock_core::{
-    AcquireRequest, ClientId, Config, Event, Fairness, Fencing, Instant, Keys, LockId, Owner,
-    Problem, RequestError, Ttl, Wait,
+    AcquireRequest, ClientId, CommandError, Config, Event, Fairness, Fencing, Instant, Keys,
+    LockId, Owner, Problem, RequestError, ServerError, Ttl, Wait,
 };
 
 use crate::support::told::{CHANNEL, asks_by};
@@ -143,7 +145,16 @@ fn check_commands(config: Config, request: AcquireRequest) {
     let release = world.command(Operation::Release);
     let owner = release.owner.to_string();
     let channel = "key:quorlock-free:{key}";
-    let expected = ["2", "key", queue, owner.as_str(), turn.as_str(), channel];
+    let expected = [
+        "2",
+        "key",
+        queue,
+        owner.as_str(),
+        turn.as_str(),
+        "",
+        "0",
+        channel,
+    ];
     assert_eq!(words(&world, &release)[1], script::RELEASE_FAIR.sha);
     assert_eq!(words(&world, &release)[2..], expected);
 }
@@ -380,24 +391,51 @@ fn a_lost_round_keeps_its_places() {
     assert_eq!(release.queue.unwrap().waiter, None);
 }
 
+/// The waiter that a release adds to the queue.
+fn successor(release: &Command) -> Option<WaiterId> {
+    let Instruction::Release { successor, .. } = release.instruction else {
+        panic!("{release:?}")
+    };
+    successor?.waiter
+}
+
+/// A client that holds the lock, and its other waiters.
+fn holder_and_waiters(count: usize) -> (World, Vec<LockId>) {
+    let mut world = world_of(&fair(3));
+    let locks: Vec<_> = (0..=count).map(|_| world.acquire(Wait::Forever)).collect();
+    let acquire = world.command(Operation::Acquire);
+    world.answer_all(&acquire, &Said::Done);
+    assert_eq!(acquired(world.event()).lock, locks[0]);
+    (world, locks)
+}
+
+/// There are more waiters than `max_handovers`.
 #[test]
-fn the_next_waiter_is_queued_while_this_client_holds_the_lock() {
-    let mut world = world_of(&config(3));
-    let now = world.now;
-    let mut acquire = || world.set.acquire(now, in_order(millis(PLACE))).unwrap();
-    let (first, _) = (acquire(), acquire());
-    let one = world.command(Operation::Acquire);
-    world.no_command();
-    world.answer_all(&one, &Said::Done);
-    assert_eq!(acquired(world.event()).lock, first);
-    let two = world.command(Operation::Acquire);
-    assert!(turn(&one).text() < turn(&two).text());
-    refuse(&mut world, &two, &held(LEFT));
-    world.command(Operation::Subscribe);
-    world.command(Operation::Acquire);
-    world.set.release(world.now, first).unwrap();
+fn the_next_waiter_of_a_client_joins_the_queue_with_the_release_and_asks_at_once() {
+    let (mut world, locks) = holder_and_waiters(40);
+    for pair in locks.windows(2) {
+        world.no_command();
+        world.set.release(world.now, pair[0]).unwrap();
+        let release = world.command(Operation::Release);
+        let acquire = world.command(Operation::Acquire);
+        assert_eq!(successor(&release), Some(turn(&acquire)));
+        assert!(turn(&release).text() < turn(&acquire).text());
+        world.answer_all(&acquire, &Said::Done);
+        assert_eq!(acquired(world.event()).lock, pair[1]);
+    }
+}
+
+#[test]
+fn a_release_that_is_sent_again_adds_no_waiter() {
+    let (mut world, locks) = holder_and_waiters(1);
+    world.set.release(world.now, locks[0]).unwrap();
     let release = world.command(Operation::Release);
-    assert_eq!(release.to, nodes(&[0, 1, 2]), "and no handover");
+    world.command(Operation::Acquire);
+    let error = CommandError::Refused(ServerError::new(b"NOSCRIPT"));
+    world
+        .set
+        .handle_answer(world.now, node(0), release.id, Answer::Release(Err(error)));
+    assert_eq!(successor(&world.command(Operation::Release)), None);
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl From<quorlock_core::commands::Command> for Command {
                 (to.owner, Some(*from), to.ttl, to.token, to.queue)
             }
             Instruction::Extend { owner, ttl } => (*owner, None, *ttl, None, None),
-            Instruction::Release { owner, queue } => (*owner, None, Ttl::MAX, None, *queue),
+            Instruction::Release { owner, queue, .. } => (*owner, None, Ttl::MAX, None, *queue),
             Instruction::Count(claim) | Instruction::Set(claim) => {
                 (claim.owner, None, claim.ttl, claim.token, None)
             }

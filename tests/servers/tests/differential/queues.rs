@@ -36,6 +36,14 @@ fn some_turn(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
+/// The waiter that joins with a release. Most releases have none.
+fn successor(rng: &mut Rng) -> Vec<u8> {
+    match rng.u8(..4) {
+        0 => some_turn(rng),
+        _ => Vec::new(),
+    }
+}
+
 /// How long a place lasts, in ms.
 fn place(rng: &mut Rng) -> Vec<u8> {
     rng.u32(1..40).to_string().into()
@@ -54,7 +62,13 @@ pub(crate) fn acquire(
 
 /// The keys and arguments of a fair release.
 pub(crate) fn release(rng: &mut Rng) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let mut arguments = vec![owner(rng), some_turn(rng), b"channel".into()];
+    let mut arguments = vec![
+        owner(rng),
+        some_turn(rng),
+        successor(rng),
+        place(rng),
+        b"channel".into(),
+    ];
     if rng.u8(..4) == 0 {
         arguments.push(b"sharded".into());
     }
@@ -144,7 +158,7 @@ fn goes(rng: &mut Rng, waiter: u64, holder: &[u8]) -> Command {
     };
     let turn = choose(rng, &[Some(waiter), None]).map_or(Vec::new(), turn);
     let mut call = eval(RELEASE_FAIR, ["lock", "queue"]);
-    call.extend([owner, turn, CHANNEL.into()]);
+    call.extend([owner, turn, successor(rng), place(rng), CHANNEL.into()]);
     call
 }
 
