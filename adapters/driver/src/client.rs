@@ -239,9 +239,13 @@ impl PartialEq for Client {
 
 impl Eq for Client {}
 
-/// A copy of a key. A short key needs no allocation for its bytes.
+/// A copy of a key. A key of up to 72 bytes shares one allocation with its reference count.
 fn owned(key: impl AsRef<[u8]>) -> Bytes {
-    Bytes::from_owner(SmallVec::<[u8; 48]>::from_slice(key.as_ref()))
+    let key = key.as_ref();
+    match key.len() {
+        ..=24 => Bytes::from_owner(SmallVec::<[u8; 24]>::from_slice(key)),
+        _ => Bytes::from_owner(SmallVec::<[u8; 72]>::from_slice(key)),
+    }
 }
 
 /// The result of closing a client.

@@ -1,5 +1,6 @@
 //! A held lock: its guard, its renewals, its loss and its release.
 
+use core::convert::Infallible;
 use core::fmt;
 use core::future::{Future, poll_fn};
 use core::pin::{Pin, pin};
@@ -18,7 +19,7 @@ use crate::error::Lost;
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
 use crate::shared::{AllNames, ClientState, Handle, LockProgress, LockState, Phase};
-use crate::watched::{WaitUntil, Wakers, wake};
+use crate::watched::{Wakers, wake};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background, without blocking.
 /// [`release`](Self::release) does the same and returns the result.
@@ -31,7 +32,6 @@ pub struct Guard {
     handle: Arc<Handle>,
     state: Arc<LockState>,
     lock: LockId,
-    keys: Keys,
     shard: Option<Arc<str>>,
     owner: Owner,
     token: Option<FencingToken>,
@@ -55,7 +55,6 @@ impl Guard {
     pub(crate) fn new(
         handle: Arc<Handle>,
         state: Arc<LockState>,
-        keys: Keys,
         shard: Option<Arc<str>>,
         acquired: &Acquired,
     ) -> Self {
@@ -68,7 +67,6 @@ impl Guard {
             handle,
             state,
             lock: acquired.lock,
-            keys,
             shard,
             owner: acquired.owner,
             token: acquired.token,
@@ -80,7 +78,7 @@ impl Guard {
     /// Releases the lock, and returns the result as soon as enough nodes have answered. Slow nodes can delay it by
     /// [`Timing::release_timeout`](quorlock_core::Timing::release_timeout). If this future is dropped, the release goes on
     /// in the background.
-    pub async fn release(self) -> Release {
+    pub async fn release(mut self) -> Release {
         let client = &self.handle.state;
         // an error means that the client was closed in the meantime, which released the lock
         client.with_core(|shared, now, _| shared.core.release(now, self.lock).ok());
@@ -89,7 +87,7 @@ impl Guard {
 
     /// Releases the lock, but keeps all clients from acquiring it for `span`, because its job is done.
     /// [`Client::job`](crate::Client::job) calls this for you.
-    pub async fn finish(self, span: Duration) -> Release {
+    pub async fn finish(mut self, span: Duration) -> Release {
         let client = &self.handle.state;
         client.with_core(|shared, now, _| shared.core.finish(now, self.lock, span).ok());
         self.released().await
@@ -101,9 +99,9 @@ impl Guard {
         client.with_core(|shared, now, _| shared.core.detach(now, self.lock))
     }
 
-    async fn released(mut self) -> Release {
+    async fn released(&mut self) -> Release {
         let client = &self.handle.state;
-        let released = self.state.wait(|progress| {
+        let released = self.state.progress.wait(|progress| {
             if let Phase::Lost(_, Some(released)) = progress.phase {
                 return Some(Some((released, progress.errors.to_vec())));
             }
@@ -137,7 +135,7 @@ impl Guard {
                 return Err(ExtendError::Lost(self.lost().await));
             }
         };
-        let decided = self.state.wait(move |progress| {
+        let decided = self.state.progress.wait(move |progress| {
             let decided = progress.decided >= answer;
             decided.then(|| failure(progress, &client.names()))
         });
@@ -162,7 +160,7 @@ impl Guard {
         LostFuture {
             client: Arc::clone(&self.handle.state),
             state: Arc::clone(&self.state),
-            change: self.state.wait(|_| None),
+            waker: None,
             alarm: Alarm::default(),
         }
     }
@@ -212,13 +210,13 @@ impl Guard {
     /// The key of the lock, or its first key.
     #[must_use]
     pub fn key(&self) -> &Bytes {
-        self.keys.first()
+        self.state.keys.first()
     }
 
     /// All keys of the lock.
     #[must_use]
     pub fn keys(&self) -> &Keys {
-        &self.keys
+        &self.state.keys
     }
 
     /// The name of the shard, if [`Request::shard`](crate::Request::shard) has set one.
@@ -322,7 +320,8 @@ fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
 pub struct LostFuture {
     client: Arc<ClientState>,
     state: Arc<LockState>,
-    change: WaitUntil<LockProgress, fn(&LockProgress) -> Option<core::convert::Infallible>>,
+    /// Its entry among the wakers of the lock.
+    waker: Option<u64>,
     alarm: Alarm,
 }
 
@@ -332,7 +331,10 @@ impl Future for LostFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Lost> {
         let this = &mut *self;
         // this is never ready, but registers the waker before the state is read
-        let Poll::Pending = Pin::new(&mut this.change).poll(cx);
+        let Poll::Pending = this
+            .state
+            .progress
+            .poll(cx, &mut this.waker, |_| None::<Infallible>);
         loop {
             let now = this.client.now();
             let (cause, until, notice) = this.state.read(|progress| {
@@ -355,6 +357,12 @@ impl Future for LostFuture {
                 return Poll::Pending;
             }
         }
+    }
+}
+
+impl Drop for LostFuture {
+    fn drop(&mut self) {
+        self.state.progress.forget(self.waker);
     }
 }
 

@@ -11,11 +11,7 @@ use crate::shared::{AllNames, LockState};
 const NODES: &str = "quorlock_driver::nodes";
 
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {
-    let key = || {
-        state.map_or_else(String::new, |state| {
-            state.read(|progress| progress.keys.to_string())
-        })
-    };
+    let key = || state.map_or_else(String::new, |state| state.keys.to_string());
     let errors = || {
         let errors = state.map(|state| state.read(|progress| progress.errors.clone()));
         let errors = named(names, errors.unwrap_or_default()).into_iter();

@@ -153,10 +153,10 @@ impl Request {
     }
 
     /// Tries for as long as `wait` says, which gets the present time.
-    async fn wait(self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
+    async fn wait(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
         let mut pending = self.start(wait)?;
         let outcome = pending.outcome().await;
-        let now = pending.request.handle.state.now();
+        let now = self.handle.state.now();
         match outcome {
             Outcome::Granted(acquired) if now < acquired.valid_until => {
                 pending.wanted = false;
@@ -169,7 +169,7 @@ impl Request {
                 | LostCause::KeyMissing
                 | LostCause::Overtaken,
             ) => {
-                let keys = pending.keys.clone();
+                let keys = pending.state.keys.clone();
                 Err(AcquireError::Expired { keys })
             }
             Outcome::Ended(_) => Err(AcquireError::Closed),
@@ -180,8 +180,8 @@ impl Request {
         }
     }
 
-    fn start(self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock, AcquireError> {
-        let keys = self.keys()?.clone();
+    fn start(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock<'_>, AcquireError> {
+        let keys = self.keys()?;
         let started = Ttl::new(self.ttl).map_err(RequestError::from);
         let started = started.and_then(|ttl| {
             let request = AcquireRequest {
@@ -197,13 +197,15 @@ impl Request {
                 request: self,
                 state,
                 lock,
-                keys,
                 requested,
                 may_be_held_here,
                 wanted: true,
             }),
             Err(RequestError::Closed) => Err(AcquireError::Closed),
-            Err(fault) => Err(AcquireError::BadRequest { keys, fault }),
+            Err(fault) => Err(AcquireError::BadRequest {
+                keys: keys.clone(),
+                fault,
+            }),
         }
     }
 }
@@ -231,11 +233,10 @@ impl Outcome {
 }
 
 /// An acquisition that has not ended yet. Dropping it cancels it.
-struct PendingLock {
-    request: Request,
+struct PendingLock<'a> {
+    request: &'a Request,
     state: Arc<LockState>,
     lock: LockId,
-    keys: Keys,
     requested: Instant,
     /// When this acquisition started, another guard of this client may have held the lock.
     may_be_held_here: bool,
@@ -243,12 +244,12 @@ struct PendingLock {
     wanted: bool,
 }
 
-impl PendingLock {
+impl PendingLock<'_> {
     /// Waits for the end of the acquisition. If a guard of this client has the lock, perhaps the waiting task itself holds it. So
     /// after a while, this writes to the log.
     async fn outcome(&self) -> Outcome {
         let client = &self.request.handle.state;
-        let mut outcome = pin!(self.state.wait(Outcome::of));
+        let mut outcome = pin!(self.state.progress.wait(Outcome::of));
         let mut alarm = Alarm::default();
         let mut warn_at = self
             .may_be_held_here
@@ -261,9 +262,9 @@ impl PendingLock {
                 && alarm.poll(cx, &*client.runtime, at).is_ready()
             {
                 warn_at = None;
-                if client.lock().core.holds_any(&self.keys) {
+                if client.lock().core.holds_any(&self.state.keys) {
                     warn!(
-                        key = %self.keys,
+                        key = %self.state.keys,
                         "still waiting for a lock that another guard of this client holds: if the \
                          waiting task has that guard, it waits for itself"
                     );
@@ -275,9 +276,9 @@ impl PendingLock {
     }
 
     fn guard(&self, acquired: &Acquired) -> Guard {
-        let Request { handle, shard, .. } = &self.request;
+        let Request { handle, shard, .. } = self.request;
         let (handle, state) = (Arc::clone(handle), Arc::clone(&self.state));
-        Guard::new(handle, state, self.keys.clone(), shard.clone(), acquired)
+        Guard::new(handle, state, shard.clone(), acquired)
     }
 
     fn refused(&self, failed: AcquireFailed, waited: Duration) -> AcquireError {
@@ -296,7 +297,7 @@ impl PendingLock {
     }
 }
 
-impl Drop for PendingLock {
+impl Drop for PendingLock<'_> {
     fn drop(&mut self) {
         if self.wanted {
             self.request.handle.state.cancel(self.lock, &self.state);

@@ -156,8 +156,7 @@ impl ClientState {
         mut request: AcquireRequest,
         wait: impl FnOnce(Instant) -> Wait,
     ) -> Result<(LockId, Arc<LockState>, Instant, bool), RequestError> {
-        let progress = LockProgress::new(request.keys.clone(), request.ttl);
-        let state = Arc::new(LockState::new(progress));
+        let state = Arc::new(LockState::new(request.keys.clone(), request.ttl));
         self.with_core(|shared, now, _| {
             if shared.ended {
                 return Err(RequestError::Closed);
@@ -184,7 +183,7 @@ impl ClientState {
                 return Err(UnknownLock.into());
             }
             let earlier = shared.core.extend(now, lock, ttl)?;
-            state.update(wakers, |progress| progress.ttl = ttl);
+            state.progress.update(wakers, |progress| progress.ttl = ttl);
             Ok(state.read(|progress| progress.decided) + earlier + 1)
         })
     }
@@ -403,12 +402,15 @@ fn names_of(core: &CoreClient) -> AllNames {
 pub(crate) type InspectResult = Option<Result<Inspected, RequestError>>;
 
 /// One lock from its request to its release, shared by the client's task and the tasks that use the lock.
-pub(crate) type LockState = Watched<LockProgress>;
+#[derive(Debug)]
+pub(crate) struct LockState {
+    pub(crate) keys: Keys,
+    pub(crate) progress: Watched<LockProgress>,
+}
 
 /// What the client knows about a lock.
 #[derive(Debug)]
 pub(crate) struct LockProgress {
-    pub(crate) keys: Keys,
     pub(crate) phase: Phase,
     /// The end of validity; not set before the lock is granted.
     pub(crate) valid_until: Instant,
@@ -436,10 +438,9 @@ pub(crate) enum Phase {
     Waiting,
 }
 
-impl LockProgress {
-    pub(crate) fn new(keys: Keys, ttl: Ttl) -> Self {
-        Self {
-            keys,
+impl LockState {
+    fn new(keys: Keys, ttl: Ttl) -> Self {
+        let progress = Watched::new(LockProgress {
             phase: Phase::Waiting,
             valid_until: Instant::ORIGIN,
             ttl,
@@ -447,13 +448,15 @@ impl LockProgress {
             decided: 0,
             failure: None,
             errors: Box::default(),
-
             abandoned: false,
-        }
+        });
+        Self { keys, progress }
     }
-}
 
-impl LockState {
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&LockProgress) -> T) -> T {
+        self.progress.read(look)
+    }
+
     /// Updates the state after an event of this lock. `errors` are the replies of the servers that caused the event.
     pub(crate) fn deliver(
         &self,
@@ -461,7 +464,7 @@ impl LockState {
         errors: Box<[(NodeId, ServerError)]>,
         wakers: &mut Wakers,
     ) {
-        self.update(wakers, |progress| match event {
+        self.progress.update(wakers, |progress| match event {
             // the client may have been closed since
             Event::Acquired(acquired) if matches!(progress.phase, Phase::Waiting) => {
                 progress.valid_until = acquired.valid_until;
@@ -493,7 +496,7 @@ impl LockState {
 
     /// Ends the lock because the client's task has ended.
     pub(crate) fn abandon(&self, wakers: &mut Wakers) {
-        self.update(wakers, |progress| {
+        self.progress.update(wakers, |progress| {
             progress.abandoned = true;
             progress.end(LostCause::Abandoned);
         });
@@ -501,7 +504,7 @@ impl LockState {
 
     /// Ends the lock for a reason that the core does not know.
     pub(crate) fn end(&self, cause: LostCause, wakers: &mut Wakers) {
-        self.update(wakers, |progress| progress.end(cause));
+        self.progress.update(wakers, |progress| progress.end(cause));
     }
 }
 

@@ -1,11 +1,10 @@
 //! A value that futures can wait on.
 
 use core::fmt;
-use core::future::Future;
+use core::future::{Future, poll_fn};
 use core::mem;
-use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use smallvec::SmallVec;
 
@@ -63,15 +62,50 @@ impl<S> Watched<S> {
     }
 
     /// Waits until `check` returns a value. It runs at each poll, and each change wakes the future.
-    pub(crate) fn wait<T, F>(self: &Arc<Self>, check: F) -> WaitUntil<S, F>
-    where
-        F: FnMut(&S) -> Option<T> + Unpin,
-    {
-        WaitUntil {
-            watched: Arc::clone(self),
-            registration: None,
-            check,
+    pub(crate) fn wait<T>(
+        &self,
+        mut check: impl FnMut(&S) -> Option<T>,
+    ) -> impl Future<Output = T> {
+        let mut waiter = Registered {
+            watched: self,
+            entry: None,
+        };
+        poll_fn(move |cx| waiter.poll(cx, &mut check))
+    }
+
+    /// Returns the value of `check`, or stores the waker until the next change. `entry` names this waker, and is `None` at first. Pass it to
+    /// [`forget`](Self::forget) in the end.
+    pub(crate) fn poll<T>(
+        &self,
+        cx: &Context<'_>,
+        entry: &mut Option<u64>,
+        check: impl FnOnce(&S) -> Option<T>,
+    ) -> Poll<T> {
+        // Cloned before the mutex is locked and dropped after it is released, because both may run foreign code.
+        let mut waker = cx.waker().clone();
+        let mut inner = self.lock();
+        if let Some(found) = check(&inner.value) {
+            return Poll::Ready(found);
         }
+        let id = *entry.get_or_insert_with(|| {
+            inner.next += 1;
+            inner.next
+        });
+        match inner.wakers.iter_mut().find(|(known, _)| *known == id) {
+            Some((_, known)) => mem::swap(known, &mut waker),
+            None => inner.wakers.push((id, waker)),
+        }
+        Poll::Pending
+    }
+
+    /// Removes the waker of a future that is dropped.
+    pub(crate) fn forget(&self, entry: Option<u64>) {
+        let Some(id) = entry else { return };
+        let mut inner = self.lock();
+        let position = inner.wakers.iter().position(|(known, _)| *known == id);
+        let waker = position.map(|position| inner.wakers.swap_remove(position));
+        drop(inner);
+        drop(waker);
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents<S>> {
@@ -91,56 +125,28 @@ impl<S: fmt::Debug> fmt::Debug for Watched<S> {
     }
 }
 
-/// The future of [`Watched::wait`].
-pub(crate) struct WaitUntil<S, F> {
-    watched: Arc<Watched<S>>,
-    registration: Option<u64>,
-    check: F,
+/// A future's entry among the wakers. Dropping this removes the entry.
+struct Registered<'a, S> {
+    watched: &'a Watched<S>,
+    entry: Option<u64>,
 }
 
-impl<S, F, T> Future for WaitUntil<S, F>
-where
-    F: FnMut(&S) -> Option<T> + Unpin,
-{
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        let this = &mut *self;
-        // Cloned before the mutex is locked and dropped after it is released, because both may run foreign code.
-        let mut waker = cx.waker().clone();
-        let mut inner = this.watched.lock();
-        if let Some(found) = (this.check)(&inner.value) {
-            drop(inner);
-            return Poll::Ready(found);
-        }
-        let id = *this.registration.get_or_insert_with(|| {
-            inner.next += 1;
-            inner.next
-        });
-        match inner.wakers.iter_mut().find(|(known, _)| *known == id) {
-            Some((_, known)) => mem::swap(known, &mut waker),
-            None => inner.wakers.push((id, waker.clone())),
-        }
-        drop(inner);
-        Poll::Pending
+impl<S> Registered<'_, S> {
+    fn poll<T>(&mut self, cx: &Context<'_>, check: impl FnOnce(&S) -> Option<T>) -> Poll<T> {
+        self.watched.poll(cx, &mut self.entry, check)
     }
 }
 
-impl<S, F> Drop for WaitUntil<S, F> {
+impl<S> Drop for Registered<'_, S> {
     fn drop(&mut self) {
-        let Some(id) = self.registration else { return };
-        let mut inner = self.watched.lock();
-        let position = inner.wakers.iter().position(|(known, _)| *known == id);
-        let waker = position.map(|position| inner.wakers.swap_remove(position));
-        drop(inner);
-        drop(waker);
+        self.watched.forget(self.entry);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use core::pin::pin;
+    use core::pin::{Pin, pin};
 
     fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
         future.poll(&mut Context::from_waker(Waker::noop()))
@@ -148,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_change_wakes_and_the_check_decides() {
-        let watched = Arc::new(Watched::new(0));
+        let watched = Watched::new(0);
         let mut wakers = Wakers::new();
         let mut wait = pin!(watched.wait(|value| (*value > 1).then_some(*value)));
         assert_eq!(poll(wait.as_mut()), Poll::Pending);
@@ -162,7 +168,7 @@ mod tests {
 
     #[test]
     fn neither_repeated_polls_nor_dropped_futures_pile_up() {
-        let watched = Arc::new(Watched::new(()));
+        let watched = Watched::new(());
         for _ in 0..3 {
             let mut wait = watched.wait(|()| None::<()>);
             for _ in 0..3 {
