@@ -70,8 +70,12 @@ fn is_noticed(copy: &Path, fault: &Fault) -> bool {
 fn play(copy: &Path, faults: &[&Fault]) -> (bool, String) {
     let names = faults.iter().flat_map(|fault| fault.noticed);
     let names = names.map(|(scenario, _)| format!("{}::on", scenario.replace('-', "_")));
+    // Cargo names its files by their settings, and not by the directory of their sources. With a setting of its own for the codec,
+    // the copy never replaces the repository's build of a package that uses the codec.
+    let setting = "profile.dev.package.quorlock-resp.codegen-units=1";
     let output = Command::new("cargo")
-        .args(["test", "--workspace", "--test", "scenarios", "--"])
+        .args(["test", "--profile=dev", "--workspace", "--test", "scenarios"])
+.args(["--config", setting, "--"])
         .args(names)
         .current_dir(copy)
         .env("CARGO_TARGET_DIR", copy.join("target"))
