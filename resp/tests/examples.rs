@@ -15,7 +15,14 @@ use quorlock_resp::{CommandDecoder, DecodeLimits, Protocol, encode};
 /// Builds an example, and returns its path. With `-p`, cargo would build the dependencies again, with fewer features.
 fn example(name: &str) -> PathBuf {
     let built = Command::new(env!("CARGO"))
-        .args(["build", "-q", "--workspace", "--example", name])
+        .args([
+            "build",
+            "--profile=test",
+            "-q",
+            "--workspace",
+            "--example",
+            name,
+        ])
         .status();
     assert!(built.unwrap().success(), "{name}");
     let test = env::current_exe().unwrap();

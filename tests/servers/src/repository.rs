@@ -45,7 +45,14 @@ pub fn outside_of_cargo(program: &str) -> Command {
 #[must_use]
 pub fn example(name: &str) -> PathBuf {
     let built = outside_of_cargo(env!("CARGO"))
-        .args(["build", "-q", "--workspace", "--example", name])
+        .args([
+            "build",
+            "--profile=test",
+            "-q",
+            "--workspace",
+            "--example",
+            name,
+        ])
         .status();
     assert!(built.expect("cargo").success(), "{name}");
     profile().join("examples").join(name)

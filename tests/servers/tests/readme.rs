@@ -85,6 +85,7 @@ fn everything_on_the_first_page_works() {
     let mut path = vec![installed.join("bin")];
     path.extend(env::split_paths(&env::var_os("PATH").unwrap()));
     let path = env::join_paths(path).unwrap();
+    let debug = env::var("CARGO_PROFILE_DEV_DEBUG").unwrap_or("line-tables-only".into());
     let run = |place: &Path, command: &str| {
         println!("{command}");
         let status = outside_of_cargo("sh")
@@ -94,7 +95,7 @@ fn everything_on_the_first_page_works() {
             .env("CARGO_INSTALL_ROOT", &installed)
             .env("CARGO_TARGET_DIR", target())
             // as in the workspace, so that the reader's program needs no other build of its dependencies
-            .env("CARGO_PROFILE_DEV_DEBUG", "line-tables-only")
+            .env("CARGO_PROFILE_DEV_DEBUG", &debug)
             .status();
         assert!(status.unwrap().success(), "{command}");
     };
