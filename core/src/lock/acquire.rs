@@ -885,7 +885,9 @@ impl Acquisition {
 
     /// A node reports that the lock is free there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
-        if let Some(history) = &mut self.history {
+        if !self.keeps_vote_of(node)
+            && let Some(history) = &mut self.history
+        {
             history.former_owner.forget(node);
         }
         if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
@@ -916,6 +918,17 @@ impl Acquisition {
             State::Acquiring(_) | State::Queued(_) => {}
         }
         Next::Stay
+    }
+
+    /// Whether the open round takes the key on this node over from a round that has won. For several keys, that needs a release. Its
+    /// message says nothing about the former owner.
+    fn keeps_vote_of(&self, node: NodeId) -> bool {
+        let (State::Acquiring(round), Some(last)) = (&self.state, &self.history().last_round)
+        else {
+            return false;
+        };
+        let kept = last.may_hold().difference(round.refused);
+        self.request.keys.are_several() && last.decision() == Decision::Won && kept.contains(node)
     }
 
     /// Starts the next round now or soon: perhaps this was the last node that was missing.

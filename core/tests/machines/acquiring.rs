@@ -2,7 +2,9 @@
 
 use quorlock_core::commands::{NodeState, Operation};
 use quorlock_core::event::AcquireFailure;
-use quorlock_core::{AcquireRequest, Event, Problem, RequestError, Ttl, TtlError, Wait};
+use quorlock_core::{
+    AcquireRequest, Event, Fairness, Keys, Problem, RequestError, Ttl, TtlError, Wait,
+};
 
 use crate::support::told::{LEFT, asks_by, free, refuse, waiting, world, world_of};
 use crate::support::{
@@ -660,8 +662,12 @@ fn votes_are_asked_for_again_as_soon_as_the_rival_has_released_its_own() {
 
 /// An operator deletes the key, so that no release is published.
 fn waiting_for_a_renewed_lease() -> World {
+    waiting_with(World::request(Wait::Forever))
+}
+
+fn waiting_with(request: AcquireRequest) -> World {
     let mut world = world(3);
-    world.acquire(Wait::Forever);
+    world.set.acquire(world.now, request).unwrap();
     for _ in 0..2 {
         let command = loop {
             let command = world.next_command().unwrap();
@@ -689,7 +695,28 @@ fn a_waiter_asks_again_while_the_last_known_lease_runs() {
 
 #[test]
 fn the_holder_of_a_deleted_key_has_time_to_notice() {
-    let mut world = waiting_for_a_renewed_lease();
+    waits_for_the_former_holder(World::request(Wait::Forever));
+}
+
+#[test]
+fn a_fair_waiter_gives_the_holder_of_a_deleted_key_time() {
+    waits_for_the_former_holder(AcquireRequest {
+        fairness: Some(Fairness::QUEUE),
+        ..World::request(Wait::Forever)
+    });
+}
+
+#[test]
+fn a_waiter_for_several_keys_gives_the_holder_of_a_deleted_key_time() {
+    waits_for_the_former_holder(AcquireRequest {
+        keys: Keys::new(["key", "other"]).unwrap(),
+        ..World::request(Wait::Forever)
+    });
+}
+
+fn waits_for_the_former_holder(request: AcquireRequest) {
+    let has_several_keys = request.keys.are_several();
+    let mut world = waiting_with(request);
     assert!(asks_by(&mut world, TTL));
     let command = world.last.clone().unwrap();
     let found = world.now;
@@ -700,12 +727,20 @@ fn the_holder_of_a_deleted_key_has_time_to_notice() {
             _ => world.run_to(3 * TTL),
         }
         while let Some(command) = world.next_command() {
-            assert_eq!(
-                command.operation(),
-                Operation::HandOver,
-                "the votes are kept"
+            if command.operation() == Operation::HandOver {
+                world.answer_all(&command, &handed_over());
+                continue;
+            }
+            assert!(
+                has_several_keys,
+                "only several keys need a release to keep their votes"
             );
-            world.answer_all(&command, &handed_over());
+            if command.operation() == Operation::Release {
+                for node in command.to {
+                    free(&mut world, node.index());
+                }
+            }
+            world.answer_all(&command, &Said::Done);
         }
         assert!(world.now < at(3 * TTL));
     };
