@@ -62,21 +62,20 @@ impl Cli {
                 .arg(all.help("Print all options"))
         };
         let mut command = Self::command().mut_subcommands(subcommand);
-        let parsed = command.try_get_matches_from_mut(&line);
+        let without_key = command.clone().mut_subcommand("run", without_key);
+        let parsed = without_key.try_get_matches_from(&line);
+        let parsed = parsed.or_else(|_| command.try_get_matches_from_mut(&line));
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
-        read.and_then(|read| read.sorted(&mut command))
+        read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| name_variable(error.format(&mut command), &command, &line))
     }
-}
 
-impl Cli {
-    /// With `--key` or `--ticket` there is no KEY, so the first word belongs to the command.
-    fn sorted(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
+    /// Checks KEY and CMD, and applies the options that stand for other ones.
+    fn normalize(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
         if let Action::Run(run) = &mut self.command {
-            if (!run.keys.is_empty() || run.ticket.is_some())
-                && let Some(first) = run.key.take()
-            {
-                run.command.insert(0, first);
+            if (!run.keys.is_empty() || run.ticket.is_some()) && run.key.is_some() {
+                let error = "--key and --ticket replace KEY: write all options first, and then CMD";
+                return Err(command.error(ErrorKind::ArgumentConflict, error));
             }
             if let Some(ticket) = &run.ticket {
                 run.key = Some(OsStr::from_bytes(ticket.key()).to_owned());
@@ -92,6 +91,13 @@ impl Cli {
         }
         Ok(self)
     }
+}
+
+/// The form of `run` with `--key` or `--ticket`. Its first word that is no option starts CMD, and all later options belong to CMD.
+fn without_key(run: clap::Command) -> clap::Command {
+    // clap can't remove an argument, so KEY becomes an option that no user writes
+    run.mut_arg("key", |key| key.long("positional key"))
+        .mut_arg("command", |command| command.allow_hyphen_values(false))
 }
 
 /// Adds the name of the environment variable to an error about its value.

@@ -135,3 +135,25 @@ fn keys_are_given_one_way_and_once() {
         assert!(told.stderr.contains(words), "{keys:?}: {}", told.stderr);
     }
 }
+
+#[test]
+fn the_options_of_the_command_stay_with_the_command() {
+    let _turn = turn::take();
+    let run = |words: &[&str]| outcome(run_on(&[], &[&["--embedded", "1"], words].concat()));
+    assert_eq!(
+        run(&["--key", "a", "seq", "-w", "9", "10"]).stdout,
+        "09\n10\n"
+    );
+    assert_eq!(run(&["--key", "a", "echo", "-n", "--key"]).stdout, "--key");
+    assert_eq!(
+        run(&["--key", "a", "echo", "--", "--help"]).stdout,
+        "-- --help\n"
+    );
+    assert_eq!(run(&["a", "echo", "--key", "b"]).stdout, "--key b\n");
+    for wrong in [
+        ["--key", "a", "--typo", "true"],
+        ["true", "--key", "b", "true"],
+    ] {
+        assert_eq!(run(&wrong).code(), 64, "{wrong:?}");
+    }
+}
