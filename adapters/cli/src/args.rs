@@ -79,7 +79,7 @@ impl Cli {
             }
             if let Some(ticket) = &run.ticket {
                 run.key = Some(OsStr::from_bytes(ticket.key()).to_owned());
-                run.ttl = Ttl::new(ticket.ttl()).unwrap_or(run.ttl);
+                run.ttl = Ttl::new(ticket.ttl()).ok();
             }
             if run.once {
                 run.wait = Some(WaitLimit::Once);
@@ -373,9 +373,9 @@ pub(crate) struct RunArgs {
         value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) embedded: Option<u8>,
 
-    /// The length of the lease, at most --max-ttl. quorlock renews it while CMD runs.
-    #[arg(long, default_value = "10s", value_parser = ttl)]
-    pub(crate) ttl: Ttl,
+    /// The length of the lease, at most --max-ttl. quorlock renews it while CMD runs [default: 10s, or --max-ttl if that is shorter].
+    #[arg(long, value_parser = ttl)]
+    ttl: Option<Ttl>,
 
     /// How long to wait for the lock: a duration, a number of seconds, or forever.
     ///
@@ -472,6 +472,13 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    /// The length of the lease.
+    pub(crate) fn ttl(&self) -> Duration {
+        let longest = self.nodes.max_ttl.as_duration();
+        let default = longest.clamp(TTL_MIN, Duration::from_secs(10));
+        self.ttl.map_or(default, Ttl::as_duration)
+    }
+
     /// How long to wait for another host that runs the job.
     pub(crate) fn wait_for_job(&self) -> Duration {
         let interval = self.every.filter(|_| self.wait.is_none());
@@ -674,7 +681,7 @@ mod tests {
         assert_eq!(run.nodes.max_ttl.as_millis(), 10_000);
         assert_eq!(run.votes.fencing, Fencing::On);
         assert!(!run.votes.fair);
-        assert_eq!(run.ttl.as_millis(), 10_000);
+        assert_eq!(run.ttl().as_millis(), 10_000);
         assert_eq!(run.wait(), WaitLimit::Within(Duration::from_mins(1)));
         assert_eq!(run.kill_after, Duration::from_secs(5));
         assert_eq!(run.command, ["true"]);
@@ -712,7 +719,7 @@ mod tests {
         .unwrap();
         assert_eq!(run.nodes.nodes, ["redis://a", "redis://b"]);
         assert_eq!(run.votes.quorum, Quorum::Votes(2));
-        assert_eq!(run.ttl.as_millis(), 90_000);
+        assert_eq!(run.ttl().as_millis(), 90_000);
         assert_eq!(run.wait(), WaitLimit::Forever);
         assert_eq!(run.kill_after, Duration::ZERO);
         assert!(run.quiet && run.json && run.verbose == 2);

@@ -53,7 +53,7 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
 
 fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Failed> {
     start_log(console, args.verbose, args.quiet || args.json)?;
-    let (ttl, max) = (args.ttl.as_duration(), args.nodes.max_ttl.as_duration());
+    let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
         return Err(Failed::usage(format_args!(
             "--ttl {ttl:?} is longer than --max-ttl {max:?}, the longest lease of any client of these \
@@ -92,7 +92,7 @@ async fn session(
     let clients = Clients::start(args, groups, CLOSE)?;
     clients.report_nodes(report);
     let job = args.done_for().and_then(|span| {
-        let request = clients.requests().next()?.ttl(args.ttl.as_duration());
+        let request = clients.requests().next()?.ttl(args.ttl());
         Some(quorlock_tokio::Job::new(request).at_least(span))
     });
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
@@ -189,7 +189,7 @@ async fn acquire(
     job: Option<&quorlock_tokio::Job>,
     supervisor: &mut Supervisor,
 ) -> Result<Granted, Failed> {
-    let (ttl, patience) = (args.ttl.as_duration(), args.wait().patience());
+    let (ttl, patience) = (args.ttl(), args.wait().patience());
     let began = Instant::now();
     let one = |guard| Granted::Lock(MultiGuard::one(guard, began.elapsed()));
     let granted = async {
@@ -289,7 +289,7 @@ async fn run_command(
     report: &Report,
 ) -> Result<Ended, Failed> {
     let rule = Rule {
-        ttl: args.ttl.as_duration(),
+        ttl: args.ttl(),
         kill_after: args.kill_after,
     };
     let Some(deadline) = deadline(guard, rule) else {

@@ -271,3 +271,13 @@ fn embedded_nodes_need_no_server() {
         outcome.stderr
     );
 }
+
+#[test]
+fn the_default_lease_is_not_longer_than_max_ttl() {
+    let _turn = turn::take();
+    let ran = outcome(run_on(
+        &[],
+        &["--embedded", "1", "--max-ttl", "5s", "key", "true"],
+    ));
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+}
