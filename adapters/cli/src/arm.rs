@@ -4,6 +4,7 @@
 
 use core::fmt;
 use core::time::Duration;
+use std::collections::HashMap;
 use std::io;
 
 use quorlock_core::{
@@ -63,13 +64,13 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
         return Err(Failed::usage(ConfigError::ClusterStrict));
     }
     let groups = NodeGroup::all(&args.nodes)?;
-    // a server may vote once in each shard, but not twice in one group
-    let is_one_group = groups.len() == 1;
-    let mut nodes = Vec::new();
-    for group in groups {
-        nodes.extend(group.nodes(&args.nodes)?);
+    let (mut nodes, mut names) = (Vec::new(), Vec::new());
+    for group in &groups {
+        for node in group.nodes(&args.nodes)? {
+            names.push((&group.shard, node.name().to_owned()));
+            nodes.push(node);
+        }
     }
-    let names: Vec<_> = nodes.iter().map(|node| node.name().to_owned()).collect();
     let settings = Settings {
         accept_eviction: args.nodes.accept_eviction,
         patience: args.wait,
@@ -77,16 +78,15 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
     let (max_ttl, bootstrap) = (args.nodes.max_ttl, args.bootstrap);
     let ask = move |connection| ask(connection, max_ttl, bootstrap);
     let answers = block_on(async { Ok(ask_all(nodes.into_iter().map(Ok), settings, ask).await) })?;
-    let mut known: Vec<(RunId, String)> = Vec::new();
+    // a server may vote in several shards, but only once in each
+    let mut known = HashMap::new();
     let mut all = Vec::new();
-    for (node, answer) in names.into_iter().zip(answers) {
+    for ((shard, node), answer) in names.into_iter().zip(answers) {
         let outcome = answer.and_then(|(run_id, outcome)| {
-            let mut others = known.iter().filter(|_| is_one_group);
-            if let Some((_, other)) = others.find(|(other, _)| *other == run_id) {
+            if let Some(other) = known.insert((shard, run_id), node.clone()) {
                 let problem = Problem::SameServer(other.as_str().into());
                 return Err(io::Error::other(format!("it {problem}")));
             }
-            known.push((run_id, node.clone()));
             Ok(outcome)
         });
         let failed = |error: io::Error| ArmOutcome::Failed {

@@ -64,6 +64,16 @@ fn a_server_that_is_given_twice_is_named_by_arm_and_status() {
     assert_eq!(armed.code(), 69, "{}", armed.stdout);
     let told = format!("is the same server as 127.0.0.1:{port}");
     assert!(armed.stdout.contains(&told), "{}", armed.stdout);
+    // a server may vote in two shards, but only once in each
+    let other = format!("other={}", urls[0]);
+    for (count, code) in [(1, 0), (2, 69)] {
+        let shard = format!("one={}", urls[..count].join(","));
+        let armed = arm(
+            &[],
+            &[&options[..], &["--shard", &shard, "--shard", &other]].concat(),
+        );
+        assert_eq!(armed.code(), code, "{}", armed.stdout);
+    }
     // `status` refuses two databases at one address before it connects
     let status = outcome(quorlock_on("status", &urls, &["--restart-check", "off"]));
     assert_eq!(status.code(), 64, "{}", status.stdout);
