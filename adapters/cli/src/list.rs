@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use quorlock_resp::Value;
+use quorlock_resp::{Items, Value};
 use quorlock_tokio::{Holder, Owner};
 
 use crate::args::ListArgs;
@@ -98,14 +98,26 @@ async fn locks_of(mut node: AdminConnection, pattern: Bytes) -> io::Result<Vec<B
             let words: [&[u8]; 4] = [b"GETRANGE", key, b"0", length.as_bytes()];
             words.map(Bytes::copy_from_slice)
         };
-        let is_owner = |value: Value<'_>| matches!(value, Value::Bulk(text) if Owner::from_text(text).is_some());
         let are_locks = node.call_all(keys.iter().map(value), is_owner).await?;
-        let keys = keys.into_iter().zip(are_locks);
-        found.extend(keys.filter_map(|(key, is_lock)| is_lock.then_some(key)));
+        for (key, is_lock) in keys.into_iter().zip(are_locks) {
+            found.extend(is_lock?.then_some(key));
+        }
         if next == "0" {
             return Ok(found);
         }
         cursor = next;
+    }
+}
+
+/// Reads a reply to `GETRANGE`: whether the value is an owner.
+fn is_owner(reply: Value<'_>) -> io::Result<bool> {
+    /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
+    const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
+    match reply.as_error().map(text) {
+        Some(line) if !HARMLESS.iter().any(|words| line.contains(words)) => {
+            Err(io::Error::other(line))
+        }
+        _ => Ok(reply.as_bytes().and_then(Owner::from_text).is_some()),
     }
 }
 
@@ -114,19 +126,12 @@ fn page(reply: Value<'_>) -> io::Result<(Bytes, Vec<Bytes>)> {
     if let Value::Error(line) = reply {
         return Err(io::Error::other(text(line)));
     }
-    let refused = || io::Error::other(format!("SCAN answered {reply:?}"));
-    let Value::Array(mut parts) = reply else {
-        return Err(refused());
+    let read = |mut parts: Items<'_>| {
+        let owned = |value: Value<'_>| value.as_bytes().map(Bytes::copy_from_slice);
+        let next = owned(parts.next()?)?;
+        let keys: Option<Vec<Bytes>> = parts.next()?.as_items()?.map(owned).collect();
+        Some((next, keys?))
     };
-    let (Some(Value::Bulk(next)), Some(Value::Array(keys))) = (parts.next(), parts.next()) else {
-        return Err(refused());
-    };
-    let mut names = Vec::new();
-    for key in keys {
-        let Value::Bulk(key) = key else {
-            return Err(refused());
-        };
-        names.push(Bytes::copy_from_slice(key));
-    }
-    Ok((Bytes::copy_from_slice(next), names))
+    let page = reply.as_items().and_then(read);
+    page.ok_or_else(|| io::Error::other(format!("SCAN answered {reply:?}")))
 }

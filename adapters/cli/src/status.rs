@@ -116,6 +116,7 @@ pub(crate) fn status(
 fn has_kept(former: &Holder, now: &Holder) -> bool {
     match (former, now) {
         (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,
+        (Holder::Done(_), Holder::Done(_)) => true,
         (_, now) => *now == Holder::Unknown,
     }
 }

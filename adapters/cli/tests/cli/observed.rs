@@ -27,11 +27,38 @@ fn list(fleet: &Fleet, arguments: &[&str]) -> Outcome {
 fn a_list_that_a_server_refuses_is_explained() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-scan"]);
-    let refused = list(&fleet, &[]);
-    assert_eq!(refused.code(), 69);
-    let words = format!("{}: NOPERM ", fleet[0].address());
-    assert!(refused.stderr.contains(&words), "{}", refused.stderr);
+    Connection::to(&fleet[0]).order(&["SET", "key", "value"]);
+    for right in ["-getrange", "-scan"] {
+        Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "+@all", right]);
+        let refused = list(&fleet, &[]);
+        assert_eq!(refused.code(), 69);
+        let words = format!("{}: NOPERM ", fleet[0].address());
+        assert!(refused.stderr.contains(&words), "{}", refused.stderr);
+    }
+    // a user also finds the names of keys that it may not read
+    let rights = [
+        "ACL",
+        "SETUSER",
+        "default",
+        "+@all",
+        "resetkeys",
+        "~quorlock:*",
+    ];
+    Connection::to(&fleet[0]).order(&rights);
+    assert_eq!(list(&fleet, &[]).code(), 0);
+}
+
+#[test]
+fn unlock_fails_if_the_mark_of_a_job_stays() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    assert_eq!(
+        outcome(run_on(&fleet.urls(), &["--every", "1h", "job", "true"])).code(),
+        0
+    );
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-del"]);
+    let refused = outcome(quorlock_on("unlock", &fleet.urls(), &["job"]));
+    assert_eq!(refused.code(), 69, "{}", refused.stdout);
 }
 
 #[test]
