@@ -22,8 +22,8 @@ const NODES: &str = "QUORLOCK_NODES";
 const SHARDS: &str = "QUORLOCK_SHARDS";
 
 /// The error if a separator in a password has cut a URL in two.
-const CUT: &str = "write a comma in a password as %2C and a space as %20, because both separate nodes. After a URL with \
-                   `pass=`, the next one needs its scheme, as in redis://HOST";
+const CUT: &str = "write a comma in a password as %2C and a space as %20, because both separate nodes. If no password has \
+                   one, write each node with its scheme, as in redis://HOST";
 
 /// Nodes that vote together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -301,9 +301,14 @@ fn is_cut(urls: &[String]) -> bool {
         let query = url.rsplit_once('?').map(|(_, query)| query);
         query.is_some_and(|query| query.contains("pass"))
     };
-    let mut pairs = urls.iter().zip(urls.iter().skip(1));
-    urls.iter().any(is_half)
-        || pairs.any(|(url, next)| ends_with_password(url) && !next.contains("://"))
+    let may_go_on = |(place, url): (usize, &String)| {
+        let later = urls.iter().skip(place + 1);
+        let mut without_scheme = later.take_while(|next| !next.contains("://"));
+        let has_open_password = url.contains(':') && !url.contains('@');
+        without_scheme
+            .any(|next| ends_with_password(url) || has_open_password && next.contains('@'))
+    };
+    urls.iter().any(is_half) || urls.iter().enumerate().any(may_go_on)
 }
 
 fn split(list: &str) -> Vec<String> {
@@ -332,7 +337,9 @@ mod tests {
     fn a_password_that_was_cut_is_noticed() {
         let cut = |list: &str| is_cut(&split(list));
         assert!(cut("redis://:pass,word@a") && cut("redis://u:pass word@a redis://b"));
-        assert!(!cut("redis://:password@a,u:pass@b,c:1,/run/redis@1/s"));
+        assert!(!cut("redis://:password@a,u:pass@b,/run/redis@1/s,c:1"));
+        assert!(cut("redis://user:1234,/secret@a") && cut("redis://user:12,sec:ret@a"));
+        assert!(cut("redis://user:12,ab,c:d@a"));
         assert!(cut("unix:///a?pass=pass,word") && cut("/a?pass=pass,word&db=1 redis://b"));
         assert!(cut("redis+sentinel://a/b?sentinel_password=pass,word"));
         assert!(!cut("unix:///a?pass=word,redis://b,c unix:///d?db=1,e"));
