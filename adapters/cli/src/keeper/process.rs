@@ -211,6 +211,8 @@ impl Supervision {
                         self.command_ended(status);
                     }
                 }
+                // Ctrl-Z stops the witness too
+                Ok(Some((_, status))) if status.stopped() || status.continued() => {}
                 Ok(Some((pid, status))) if self.witness.as_ref().map(Witness::pid) == Some(pid) => {
                     // a signal to the whole job has killed the witness before it could catch signals
                     let killed_by = status.terminating_signal();

@@ -235,6 +235,35 @@ fn a_job_that_is_suspended_for_a_moment_goes_on() {
 }
 
 #[test]
+fn ctrl_c_comes_once_after_a_job_was_suspended() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let script = "trap 'echo INT >> got' INT; mkfifo go; exec 3<> go; touch got; : > ready
+        while [ -e ready ]; do read line <&3; done";
+    let quorlock = shell.run(&fleet[0], &["--ttl", "20s"], script);
+    shell.press("\x1a");
+    wait_until("the job to stop", || (state(quorlock) == 'T').then_some(()));
+    shell.press("fg\n");
+    wait_until("the job to go on", || {
+        (state(quorlock) != 'T').then_some(())
+    });
+    for count in 1..=5 {
+        shell.press("\x03");
+        let got = || {
+            fs::read_to_string(shell.marks().path("got"))
+                .unwrap()
+                .lines()
+                .count()
+        };
+        wait_until("the signal", || (got() >= count).then_some(()));
+        // a second signal would arrive some milliseconds later
+        thread::sleep(Duration::from_millis(100));
+        assert_eq!(got(), count);
+    }
+}
+
+#[test]
 fn a_job_that_is_suspended_for_too_long_is_ended_before_the_lease() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
