@@ -221,9 +221,10 @@ pub(super) fn own_group_and_session() -> [Option<Pid>; 2] {
 }
 
 /// The id, the parent, the process group and the session of a process: fields 1 and 4 to 6 of /proc/PID/stat (see proc(5)). Field
-/// 2 is a name, which may contain spaces and parentheses.
+/// 2 is a name, which may contain spaces, parentheses, and bytes that are not UTF-8.
 fn numbers(of: impl Display) -> Option<[Option<Pid>; 4]> {
-    let stat = fs::read_to_string(format!("/proc/{of}/stat")).ok()?;
+    let stat = fs::read(format!("/proc/{of}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
     let (head, rest) = stat.rsplit_once(')')?;
     let mut fields = head.split(' ').take(1).chain(rest.split(' ').skip(2));
     Some([(); 4].map(|()| Pid::from_raw(fields.next()?.parse().ok()?)))
@@ -242,8 +243,8 @@ mod tests {
 
     #[test]
     fn descendants_are_found_in_both_ways_and_killed() {
-        // prints the id of its child
-        let script = "sleep 60 & echo $!; wait";
+        // takes a name that is not UTF-8, and prints the id of its child
+        let script = r"printf '\303' > /proc/$$/comm; sleep 60 & echo $!; wait";
         let mut shell = Command::new("sh")
             .args(["-c", script])
             .stdout(Stdio::piped())
