@@ -147,7 +147,8 @@ impl AdminConnection {
             Ok::<_, Infallible>(bytes.len())
         });
         while !self.output.is_empty() {
-            let written = poll_fn(|cx| self.stream.poll_write(cx, &self.output)).await?;
+            let written = poll_fn(|cx| self.stream.poll_write(cx, &self.output));
+            let written = within(self.patience, written).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
