@@ -104,7 +104,7 @@ impl Supervisor {
                     }
                     Some(FromKeeper::Unkillable(left)) => report.say(&RunEvent::Unkillable(left)),
                     None => {
-                        self.keeper.kill_what_it_left().await;
+                        self.keeper.kill_what_it_left(report).await;
                         return Err(Failed::new(Exit::by_signal(Signal::KILL.as_raw()), KEEPER_DIED));
                     }
                 },

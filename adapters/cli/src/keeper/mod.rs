@@ -35,7 +35,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exit::Exit;
-use crate::report;
+use crate::report::{self, Report, RunEvent, Unkillable};
 
 pub(crate) use link::{Assignment, FromKeeper, JobEnded, ToKeeper};
 
@@ -138,11 +138,19 @@ impl Keeper {
         }
     }
 
-    /// Kills the processes of the command after the keeper was killed.
-    pub(crate) async fn kill_what_it_left(&mut self) {
+    /// Kills the processes of the command after the keeper was killed. Reports the first one that belongs to another user.
+    pub(crate) async fn kill_what_it_left(&mut self, report: &Report) {
+        let mut is_reported = false;
         while self.tend_children() {
-            family::kill_descendants(None);
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            if let Some(pid) = family::kill_descendants(None)
+                && !is_reported
+            {
+                is_reported = true;
+                let pid = pid.as_raw_pid();
+                report.say(&RunEvent::Unkillable(Unkillable { pid }));
+            }
+            let pause = if is_reported { 100 } else { 1 };
+            tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 }
