@@ -82,7 +82,7 @@ impl Cli {
                 run.ttl = Ttl::new(ticket.ttl()).ok();
             }
             if run.once {
-                run.wait = Some(WaitLimit::Once);
+                run.wait = Some(Duration::ZERO);
             }
             if run.command.is_empty() {
                 let error = "CMD is missing: quorlock run KEY CMD [ARGUMENT]..";
@@ -382,7 +382,7 @@ pub(crate) struct RunArgs {
     /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every, the default also
     /// covers the time for which another host runs CMD.
     #[arg(long, short, value_parser = wait)]
-    wait: Option<WaitLimit>,
+    wait: Option<Duration>,
 
     /// Try once, like --wait 0.
     #[arg(long = "nonblock", short = 'n', conflicts_with = "wait")]
@@ -486,9 +486,8 @@ impl RunArgs {
     }
 
     /// How long to wait for the lock.
-    pub(crate) fn wait(&self) -> WaitLimit {
-        self.wait
-            .unwrap_or(WaitLimit::Within(Duration::from_mins(1)))
+    pub(crate) fn wait(&self) -> Duration {
+        self.wait.unwrap_or(Duration::from_mins(1))
     }
 
     /// How long other hosts may not run CMD after it has started here, if it succeeds.
@@ -545,24 +544,6 @@ pub(crate) enum Background {
     Leave,
     /// Keep the lock until they have ended.
     Wait,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitLimit {
-    Forever,
-    Once,
-    Within(Duration),
-}
-
-impl WaitLimit {
-    /// The argument for `acquire_within`.
-    pub(crate) const fn patience(self) -> Duration {
-        match self {
-            Self::Forever => Duration::MAX,
-            Self::Once => Duration::ZERO,
-            Self::Within(span) => span,
-        }
-    }
 }
 
 /// Parses one of these words, each with its value.
@@ -640,20 +621,13 @@ fn ticket(text: &str) -> Result<Ticket, String> {
     Ok(ticket)
 }
 
-fn wait(text: &str) -> Result<WaitLimit, String> {
+fn wait(text: &str) -> Result<Duration, String> {
     if text == "forever" {
-        return Ok(WaitLimit::Forever);
+        return Ok(Duration::MAX);
     }
     let seconds = text.parse().ok();
-    let span = match seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()) {
-        Some(span) => span,
-        None => duration(text)?,
-    };
-    Ok(if span.is_zero() {
-        WaitLimit::Once
-    } else {
-        WaitLimit::Within(span)
-    })
+    let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    span.map_or_else(|| duration(text), Ok)
 }
 
 #[cfg(test)]
@@ -682,7 +656,7 @@ mod tests {
         assert_eq!(run.votes.fencing, Fencing::On);
         assert!(!run.votes.fair);
         assert_eq!(run.ttl().as_millis(), 10_000);
-        assert_eq!(run.wait(), WaitLimit::Within(Duration::from_mins(1)));
+        assert_eq!(run.wait(), Duration::from_mins(1));
         assert_eq!(run.kill_after, Duration::from_secs(5));
         assert_eq!(run.command, ["true"]);
         assert!(run.nodes.nodes.is_empty() && run.embedded.is_none() && !run.quiet && !run.json);
@@ -720,7 +694,7 @@ mod tests {
         assert_eq!(run.nodes.nodes, ["redis://a", "redis://b"]);
         assert_eq!(run.votes.quorum, Quorum::Votes(2));
         assert_eq!(run.ttl().as_millis(), 90_000);
-        assert_eq!(run.wait(), WaitLimit::Forever);
+        assert_eq!(run.wait(), Duration::MAX);
         assert_eq!(run.kill_after, Duration::ZERO);
         assert!(run.quiet && run.json && run.verbose == 2);
         assert!(run.nodes.accept_eviction && run.votes.fair);
@@ -733,15 +707,15 @@ mod tests {
         assert_eq!(always.done_for(), None);
         assert_eq!(
             parse(&["-w", "0.5", "k", "--", "x"]).unwrap().wait(),
-            WaitLimit::Within(Duration::from_millis(500))
+            Duration::from_millis(500)
         );
         assert_eq!(
             parse(&["--wait", "0", "k", "--", "x"]).unwrap().wait(),
-            WaitLimit::Once
+            Duration::ZERO
         );
         assert_eq!(
             parse(&["--wait", "0s", "k", "--", "x"]).unwrap().wait(),
-            WaitLimit::Once
+            Duration::ZERO
         );
     }
 

@@ -10,7 +10,6 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
 
 use crate::exit::Failed;
 
@@ -76,14 +75,6 @@ impl Write for Console {
     }
 }
 
-impl<'a> MakeWriter<'a> for Console {
-    type Writer = Self;
-
-    fn make_writer(&'a self) -> Self {
-        self.clone()
-    }
-}
-
 fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
     for message in queue {
         match message {
@@ -118,7 +109,7 @@ pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) -> Result<()
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(false)
-        .with_writer(console);
+        .with_writer(move || console.clone());
     // this fails only if a log exists, and nothing else starts one
     let _ = subscriber.try_init();
     Ok(())

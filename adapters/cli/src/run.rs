@@ -189,7 +189,7 @@ async fn acquire(
     job: Option<&quorlock_tokio::Job>,
     supervisor: &mut Supervisor,
 ) -> Result<Granted, Failed> {
-    let (ttl, patience) = (args.ttl(), args.wait().patience());
+    let (ttl, patience) = (args.ttl(), args.wait());
     let began = Instant::now();
     let one = |guard| Granted::Lock(MultiGuard::one(guard, began.elapsed()));
     let granted = async {
