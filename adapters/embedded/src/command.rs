@@ -71,8 +71,7 @@ impl Call<'_> {
 
 struct CommandSpec {
     name: &'static str,
-    /// Whether clients can use it before they have sent a password.
-    open: bool,
+
     handler: Handler,
 }
 
@@ -80,9 +79,11 @@ struct CommandSpec {
 enum Handler {
     Any(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
     Group(&'static [CommandSpec]),
+    /// A key, and at least one more argument.
+    KeyAndMore(fn(&mut Call<'_>, &Bytes, &[Bytes]) -> CommandResult),
     None(fn(&mut Call<'_>) -> CommandResult),
     One(fn(&mut Call<'_>, &Bytes) -> CommandResult),
-    OneOrMore(fn(&mut Call<'_>, &Bytes, &[Bytes]) -> CommandResult),
+    OneOrMore(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
     Three(fn(&mut Call<'_>, &Bytes, &Bytes, &Bytes) -> CommandResult),
     Two(fn(&mut Call<'_>, &Bytes, &Bytes) -> CommandResult),
     TwoOrMore(fn(&mut Call<'_>, &Bytes, &Bytes, &[Bytes]) -> CommandResult),
@@ -97,84 +98,71 @@ impl Handler {
             Self::One(_) => arguments == 1,
             Self::Three(_) => arguments == 3,
             Self::Two(_) => arguments == 2,
-            Self::TwoOrMore(_) => arguments >= 2,
+            Self::KeyAndMore(_) | Self::TwoOrMore(_) => arguments >= 2,
         }
     }
 }
 
-/// A command that needs the password, if there is one.
-const fn closed(name: &'static str, handler: Handler) -> CommandSpec {
-    CommandSpec {
-        name,
-        open: false,
-        handler,
-    }
-}
-
-const fn open(name: &'static str, handler: Handler) -> CommandSpec {
-    CommandSpec {
-        name,
-        open: true,
-        handler,
-    }
+const fn command(name: &'static str, handler: Handler) -> CommandSpec {
+    CommandSpec { name, handler }
 }
 
 /// In alphabetical order, because the search is binary.
 const COMMANDS: &[CommandSpec] = &[
-    closed("asking", Handler::None(server::asking)),
-    open("auth", Handler::OneOrMore(connection::auth)),
-    closed("client", Handler::Group(CLIENT)),
-    closed("cluster", Handler::Group(CLUSTER)),
-    closed("dbsize", Handler::None(keys::dbsize)),
-    closed("del", Handler::OneOrMore(keys::del)),
-    closed("echo", Handler::One(connection::echo)),
-    closed("eval", Handler::TwoOrMore(script::eval)),
-    closed("evalsha", Handler::TwoOrMore(script::evalsha)),
-    closed("exists", Handler::OneOrMore(keys::exists)),
-    closed("flushall", Handler::Any(keys::flushall)),
-    closed("flushdb", Handler::Any(keys::flushdb)),
-    closed("get", Handler::One(keys::get)),
-    open("hello", Handler::Any(connection::hello)),
-    closed("info", Handler::Any(server::info)),
-    closed("keys", Handler::One(keys::keys)),
-    closed("lpush", Handler::TwoOrMore(keys::lpush)),
-    closed("lrange", Handler::Three(keys::lrange)),
-    closed("persist", Handler::One(keys::persist)),
-    closed("pexpire", Handler::TwoOrMore(keys::pexpire)),
-    closed("ping", Handler::Any(connection::ping)),
-    closed("pttl", Handler::One(keys::pttl)),
-    closed("publish", Handler::Two(pubsub::publish)),
-    open("quit", Handler::Any(connection::quit)),
-    closed("rpush", Handler::TwoOrMore(keys::rpush)),
-    closed("script", Handler::Group(SCRIPT)),
-    closed("select", Handler::One(connection::select)),
-    closed("set", Handler::TwoOrMore(keys::set)),
-    closed("spublish", Handler::Two(pubsub::spublish)),
-    closed("ssubscribe", Handler::OneOrMore(pubsub::ssubscribe)),
-    closed("subscribe", Handler::OneOrMore(pubsub::subscribe)),
-    closed("sunsubscribe", Handler::Any(pubsub::sunsubscribe)),
-    closed("time", Handler::None(server::time)),
-    closed("ttl", Handler::One(keys::ttl)),
-    closed("type", Handler::One(keys::type_of)),
-    closed("unsubscribe", Handler::Any(pubsub::unsubscribe)),
-    closed("wait", Handler::Two(server::wait)),
-    closed("zadd", Handler::TwoOrMore(keys::zadd)),
-    closed("zscore", Handler::Two(keys::zscore)),
+    command("asking", Handler::None(server::asking)),
+    command("auth", Handler::OneOrMore(connection::auth)),
+    command("client", Handler::Group(CLIENT)),
+    command("cluster", Handler::Group(CLUSTER)),
+    command("dbsize", Handler::None(keys::dbsize)),
+    command("del", Handler::OneOrMore(keys::del)),
+    command("echo", Handler::One(connection::echo)),
+    command("eval", Handler::TwoOrMore(script::eval)),
+    command("evalsha", Handler::TwoOrMore(script::evalsha)),
+    command("exists", Handler::OneOrMore(keys::exists)),
+    command("flushall", Handler::Any(keys::flushall)),
+    command("flushdb", Handler::Any(keys::flushdb)),
+    command("get", Handler::One(keys::get)),
+    command("hello", Handler::Any(connection::hello)),
+    command("info", Handler::Any(server::info)),
+    command("keys", Handler::One(keys::keys)),
+    command("lpush", Handler::KeyAndMore(keys::lpush)),
+    command("lrange", Handler::Three(keys::lrange)),
+    command("persist", Handler::One(keys::persist)),
+    command("pexpire", Handler::TwoOrMore(keys::pexpire)),
+    command("ping", Handler::Any(connection::ping)),
+    command("pttl", Handler::One(keys::pttl)),
+    command("publish", Handler::Two(pubsub::publish)),
+    command("quit", Handler::Any(connection::quit)),
+    command("rpush", Handler::KeyAndMore(keys::rpush)),
+    command("script", Handler::Group(SCRIPT)),
+    command("select", Handler::One(connection::select)),
+    command("set", Handler::TwoOrMore(keys::set)),
+    command("spublish", Handler::Two(pubsub::spublish)),
+    command("ssubscribe", Handler::OneOrMore(pubsub::ssubscribe)),
+    command("subscribe", Handler::OneOrMore(pubsub::subscribe)),
+    command("sunsubscribe", Handler::Any(pubsub::sunsubscribe)),
+    command("time", Handler::None(server::time)),
+    command("ttl", Handler::One(keys::ttl)),
+    command("type", Handler::One(keys::type_of)),
+    command("unsubscribe", Handler::Any(pubsub::unsubscribe)),
+    command("wait", Handler::Two(server::wait)),
+    command("zadd", Handler::KeyAndMore(keys::zadd)),
+    command("zscore", Handler::Two(keys::zscore)),
 ];
 
 const CLIENT: &[CommandSpec] = &[
-    closed("getname", Handler::None(connection::getname)),
-    closed("id", Handler::None(connection::id)),
-    closed("kill", Handler::OneOrMore(connection::kill)),
-    closed("setname", Handler::One(connection::setname)),
+    command("getname", Handler::None(connection::getname)),
+    command("id", Handler::None(connection::id)),
+    command("kill", Handler::OneOrMore(connection::kill)),
+    command("setname", Handler::One(connection::setname)),
 ];
 
-const CLUSTER: &[CommandSpec] = &[closed("slots", Handler::None(server::slots))];
+const CLUSTER: &[CommandSpec] = &[command("slots", Handler::None(server::slots))];
 
 const SCRIPT: &[CommandSpec] = &[
-    closed("exists", Handler::OneOrMore(script::exists)),
-    closed("flush", Handler::Any(script::flush)),
-    closed("load", Handler::One(script::load)),
+    command("exists", Handler::OneOrMore(script::exists)),
+    command("flush", Handler::Any(script::flush)),
+    command("load", Handler::One(script::load)),
 ];
 
 /// Runs a request, which is the name of a command and its arguments.
@@ -216,15 +204,16 @@ fn run(
     if !command.handler.accepts(arguments.len()) {
         return Err(Failure::arity(name));
     }
-    if !command.open && !call.session.authenticated {
+    if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
         return Err(Failure::NO_AUTH);
     }
     server::admit(call, name, arguments)?;
     match (&command.handler, arguments) {
-        (Handler::Any(run), rest) => run(call, rest),
+        (Handler::Any(run) | Handler::OneOrMore(run), rest) => run(call, rest),
+        (Handler::KeyAndMore(run), [key, rest @ ..]) => run(call, key, rest),
         (Handler::None(run), []) => run(call),
         (Handler::One(run), [one]) => run(call, one),
-        (Handler::OneOrMore(run), [one, rest @ ..]) => run(call, one, rest),
+
         (Handler::Three(run), [one, two, three]) => run(call, one, two, three),
         (Handler::Two(run), [one, two]) => run(call, one, two),
         (Handler::TwoOrMore(run), [one, two, rest @ ..]) => run(call, one, two, rest),

@@ -68,9 +68,10 @@ pub(crate) fn evalsha(
     clippy::unnecessary_wraps,
     reason = "it has the signature of all commands, for their table"
 )]
-pub(crate) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    let digests = core::iter::once(first).chain(rest);
-    let known = digests.map(|digest| find(call, digest).is_some().into());
+pub(crate) fn exists(call: &mut Call<'_>, digests: &[Bytes]) -> CommandResult {
+    let known = digests
+        .iter()
+        .map(|digest| find(call, digest).is_some().into());
     Ok(Response::Array(known.collect()))
 }
 

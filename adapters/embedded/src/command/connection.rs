@@ -16,14 +16,14 @@ const DATABASES: u8 = 16;
 const USER: &[u8] = b"default";
 
 /// `AUTH [user] password`.
-pub(super) fn auth(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    match rest {
-        [] if call.world.config.password.is_none() => Err(Failure::fixed(
+pub(super) fn auth(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
+    match words {
+        [_] if call.world.config.password.is_none() => Err(Failure::fixed(
             "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",
         )),
-        [] => authenticate(call, USER, first),
-        [password] => authenticate(call, first, password),
+        [password] => authenticate(call, USER, password),
+        [user, password] => authenticate(call, user, password),
         _ => Err(Failure::SYNTAX),
     }?;
     Ok(Response::OK)
@@ -172,12 +172,11 @@ pub(super) fn setname(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
 ///
 /// Connections of this node have no addresses. So the filters by address, type and user are syntax errors, and the old form
 /// `CLIENT KILL address` finds no connection.
-pub(super) fn kill(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    if rest.is_empty() {
+pub(super) fn kill(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
+    if words.len() == 1 {
         return Err(Failure::fixed("ERR No such client"));
     }
     let (mut victim, mut spares_caller) = (None, true);
-    let words: Vec<&Bytes> = core::iter::once(first).chain(rest).collect();
     let (options, unpaired) = words.as_chunks();
     for [option, value] in options {
         match option.to_ascii_lowercase().as_slice() {

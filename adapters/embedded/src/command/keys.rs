@@ -11,32 +11,21 @@ use crate::store::{Data, Expiry, ListEnd};
 use crate::time::ServerTime;
 
 /// `DEL key [key ..]`.
-pub(super) fn del(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    Ok(count(call, first, rest, |call, name| {
+pub(super) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
+    let found = names.iter().filter(|name| {
         let key = call.key(name);
         call.world.store.remove(&key, call.now)
-    }))
+    });
+    Ok(found.count().into())
 }
 
 /// `EXISTS key [key ..]`: counts a key twice if it is named twice.
-pub(super) fn exists(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    Ok(count(call, first, rest, |call, name| {
+pub(super) fn exists(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
+    let found = names.iter().filter(|name| {
         let key = call.key(name);
         call.world.store.value(&key, call.now).is_some()
-    }))
-}
-
-fn count(
-    call: &mut Call<'_>,
-    first: &Bytes,
-    rest: &[Bytes],
-    each: impl Fn(&mut Call<'_>, &Bytes) -> bool,
-) -> Response {
-    let mut count = 0_usize;
-    for name in core::iter::once(first).chain(rest) {
-        count += usize::from(each(call, name));
-    }
-    count.into()
+    });
+    Ok(found.count().into())
 }
 
 pub(super) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
@@ -103,19 +92,12 @@ pub(super) fn set(
     options: &[Bytes],
 ) -> CommandResult {
     let options = Options::parse(options)?;
-    let expiry = options
-        .lease
-        .map(|lease| lease.expiry(call.now))
-        .transpose()?;
+    let expiry = options.expiry(call.now)?;
     let previous = options.get.then(|| get(call, name)).transpose()?;
 
     let key = call.key(name);
     let current = call.world.store.expiry(&key, call.now);
-    let wanted = match options.condition {
-        None => true,
-        Some(Existence::Absent) => current.is_none(),
-        Some(Existence::Present) => current.is_some(),
-    };
+    let wanted = options.exists.is_none_or(|it| it == current.is_some());
     if wanted {
         let kept = current.filter(|_| options.keep);
         let expiry = expiry.or(kept).unwrap_or(Expiry::Never);
@@ -125,93 +107,51 @@ pub(super) fn set(
     Ok(previous.unwrap_or(if wanted { Response::OK } else { Response::Null }))
 }
 
+/// The options of `SET`. Their names are in lower case.
 #[derive(Default)]
 struct Options<'a> {
-    condition: Option<Existence>,
+    /// Whether the key must exist (`XX`) or must not (`NX`).
+    exists: Option<bool>,
     get: bool,
     keep: bool,
-    lease: Option<ExpiryOption<'a>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Existence {
-    Absent,
-    Present,
-}
-
-/// The expiry, as the client has written it.
-#[derive(Clone, Copy)]
-struct ExpiryOption<'a> {
-    text: &'a [u8],
-    unit: Unit,
-}
-
-/// How many milliseconds one unit has, and from when the units count.
-type Unit = (i64, Since);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Since {
-    Epoch,
-    Now,
+    /// The option for the expiry, and its number.
+    lease: Option<(Vec<u8>, &'a [u8])>,
 }
 
 impl<'a> Options<'a> {
     /// An option may be repeated, but two different ones of the same kind are a syntax error.
-    fn parse(options: &'a [Bytes]) -> Result<Self, Failure> {
-        let mut parsed = Self::default();
-        let mut rest = options;
-        while let [option, later @ ..] = rest {
-            rest = match option.to_ascii_lowercase().as_slice() {
-                b"nx" => parsed.require(Existence::Absent, later),
-                b"xx" => parsed.require(Existence::Present, later),
-                b"get" => {
-                    parsed.get = true;
-                    Some(later)
+    fn parse(words: &'a [Bytes]) -> Result<Self, Failure> {
+        let (mut parsed, mut words) = (Self::default(), words.iter());
+        while let Some(word) = words.next() {
+            let word = word.to_ascii_lowercase();
+            let has_other_lease = parsed.lease.as_ref().is_some_and(|(it, _)| *it != word);
+            match word.as_slice() {
+                b"nx" if parsed.exists != Some(true) => parsed.exists = Some(false),
+                b"xx" if parsed.exists != Some(false) => parsed.exists = Some(true),
+                b"get" => parsed.get = true,
+                b"keepttl" if !has_other_lease => parsed.keep = true,
+                b"ex" | b"exat" | b"px" | b"pxat" if !parsed.keep && !has_other_lease => {
+                    parsed.lease = Some((word, words.next().ok_or(Failure::SYNTAX)?));
                 }
-                b"keepttl" if parsed.lease.is_none() => {
-                    parsed.keep = true;
-                    Some(later)
-                }
-                b"ex" => parsed.expire((1_000, Since::Now), later),
-                b"exat" => parsed.expire((1_000, Since::Epoch), later),
-                b"px" => parsed.expire((1, Since::Now), later),
-                b"pxat" => parsed.expire((1, Since::Epoch), later),
-                _ => None,
+                _ => return Err(Failure::SYNTAX),
             }
-            .ok_or(Failure::SYNTAX)?;
         }
         Ok(parsed)
     }
 
-    fn require(&mut self, condition: Existence, later: &'a [Bytes]) -> Option<&'a [Bytes]> {
-        let agrees = self.condition.is_none_or(|known| known == condition);
-        self.condition = Some(condition);
-        agrees.then_some(later)
-    }
-
-    fn expire(&mut self, unit: Unit, later: &'a [Bytes]) -> Option<&'a [Bytes]> {
-        let (text, later) = later.split_first()?;
-        let agrees = self.lease.is_none_or(|known| known.unit == unit);
-        self.lease = Some(ExpiryOption { text, unit });
-        (agrees && !self.keep).then_some(later)
-    }
-}
-
-impl ExpiryOption<'_> {
-    /// The time of expiry. Neither the number nor the result may be less than 1, or exceed 64 bits.
-    fn expiry(self, now: ServerTime) -> Result<Expiry, Failure> {
-        let number = integer(self.text).ok_or(Failure::NOT_AN_INTEGER)?;
-        let (factor, since) = self.unit;
-        let base = match since {
-            Since::Epoch => 0,
-            Since::Now => now.as_millis(),
+    /// The time of expiry, if an option sets one. The number must be at least 1, and the result must fit into 64 bits.
+    fn expiry(&self, now: ServerTime) -> Result<Option<Expiry>, Failure> {
+        let Some((option, number)) = &self.lease else {
+            return Ok(None);
         };
-        Some(number)
-            .filter(|&number| number > 0)
-            .and_then(|number| number.checked_mul(factor))
-            .and_then(|millis| millis.checked_add(base))
-            .map(Expiry::At)
-            .ok_or_else(|| Failure::expire_time("set"))
+        let number = integer(number).ok_or(Failure::NOT_AN_INTEGER)?;
+        let factor = if option.starts_with(b"e") { 1_000 } else { 1 };
+        let is_absolute = option.ends_with(b"at");
+        let base = if is_absolute { 0 } else { now.as_millis() };
+        let millis = number.checked_mul(factor).filter(|millis| *millis > 0);
+        let at = millis.and_then(|millis| millis.checked_add(base));
+        let at = at.ok_or_else(|| Failure::expire_time("set"))?;
+        Ok(Some(Expiry::At(at)))
     }
 }
 
@@ -303,34 +243,18 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
 }
 
 /// `LPUSH key element [element ..]`.
-pub(super) fn lpush(
-    call: &mut Call<'_>,
-    name: &Bytes,
-    first: &Bytes,
-    rest: &[Bytes],
-) -> CommandResult {
-    push(call, name, first, rest, ListEnd::Left)
+pub(super) fn lpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> CommandResult {
+    push(call, name, elements, ListEnd::Left)
 }
 
 /// `RPUSH key element [element ..]`.
-pub(super) fn rpush(
-    call: &mut Call<'_>,
-    name: &Bytes,
-    first: &Bytes,
-    rest: &[Bytes],
-) -> CommandResult {
-    push(call, name, first, rest, ListEnd::Right)
+pub(super) fn rpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> CommandResult {
+    push(call, name, elements, ListEnd::Right)
 }
 
-fn push(
-    call: &mut Call<'_>,
-    name: &Bytes,
-    first: &Bytes,
-    rest: &[Bytes],
-    end: ListEnd,
-) -> CommandResult {
+fn push(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes], end: ListEnd) -> CommandResult {
     let key = call.key(name);
-    let elements: Vec<&Bytes> = core::iter::once(first).chain(rest).collect();
+    let elements: Vec<&Bytes> = elements.iter().collect();
     Ok(call
         .world
         .store
@@ -373,17 +297,12 @@ fn index(index: i64, length: usize) -> Option<usize> {
 
 /// `ZADD key [XX] [GT] [CH] score member [score member ...]`, only with whole numbers. `XX` adds no new member, and `GT` never
 /// lowers a score. The reply counts new members, and with `CH` also those with a new score.
-pub(super) fn zadd(
-    call: &mut Call<'_>,
-    name: &Bytes,
-    first: &Bytes,
-    rest: &[Bytes],
-) -> CommandResult {
-    if rest.is_empty() {
+pub(super) fn zadd(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> CommandResult {
+    if words.len() == 1 {
         return Err(Failure::arity("zadd"));
     }
     let (mut adds, mut only_greater, mut counts_changes) = (true, false, false);
-    let words = core::iter::once(first).chain(rest).skip_while(|word| {
+    let words = words.iter().skip_while(|word| {
         match word.to_ascii_lowercase().as_slice() {
             b"gt" => only_greater = true,
             b"ch" => counts_changes = true,

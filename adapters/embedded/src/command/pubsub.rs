@@ -13,13 +13,13 @@ use crate::session::Peer;
 /// this connection.
 ///
 /// This needs RESP3. In RESP2, a connection with a subscription could not use other commands.
-pub(super) fn subscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    join(call, Scope::Everywhere, first, rest)
+pub(super) fn subscribe(call: &mut Call<'_>, channels: &[Bytes]) -> CommandResult {
+    join(call, Scope::Everywhere, channels)
 }
 
 /// `SSUBSCRIBE channel [channel ..]`.
-pub(super) fn ssubscribe(call: &mut Call<'_>, first: &Bytes, rest: &[Bytes]) -> CommandResult {
-    join(call, Scope::Slot, first, rest)
+pub(super) fn ssubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> CommandResult {
+    join(call, Scope::Slot, channels)
 }
 
 /// `UNSUBSCRIBE [channel ..]`: ends all subscriptions if no channel is given.
@@ -52,7 +52,7 @@ impl Scope {
     }
 }
 
-fn join(call: &mut Call<'_>, scope: Scope, first: &Bytes, rest: &[Bytes]) -> CommandResult {
+fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
     if call.session.protocol == Protocol::Resp2 {
         return Err(Failure::fixed(
             "ERR this node has subscriptions in RESP3 only: send HELLO 3 first",
@@ -60,7 +60,7 @@ fn join(call: &mut Call<'_>, scope: Scope, first: &Bytes, rest: &[Bytes]) -> Com
     }
     let limit = call.world.config.limits.channels;
     let mut answers = Vec::new();
-    for channel in core::iter::once(first).chain(rest) {
+    for channel in channels {
         let channel = Channel {
             scope,
             name: channel.clone(),
