@@ -130,6 +130,8 @@ fn listening_has_its_limits() {
     };
     let node = MemoryNode::new(config, ServerTime::from_micros(0));
     let mut one = connect(&node);
+    // a refused command subscribes to none of its channels
+    assert!(said(&mut one, &[b"SUBSCRIBE", b"a", b"b"]).starts_with(b"-ERR max number"));
     assert_eq!(said(&mut one, &[b"SUBSCRIBE", b"ch"]), LISTENING);
     assert!(said(&mut one, &[b"SUBSCRIBE", b"too"]).starts_with(b"-ERR max number"));
 }

@@ -1,6 +1,8 @@
 //! Messages to subscribers: `SUBSCRIBE`, `UNSUBSCRIBE` and `PUBLISH`, and `SSUBSCRIBE`, `SUNSUBSCRIBE` and `SPUBLISH` for
 //! the channels of hash slots.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorlock_resp::Protocol;
 
@@ -58,16 +60,14 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
             "ERR this node has subscriptions in RESP3 only: send HELLO 3 first",
         ));
     }
-    let limit = call.world.config.limits.channels;
+    let channels = channels.iter().cloned().map(|name| Channel { scope, name });
+    let known = &call.session.channels;
+    let new: BTreeSet<_> = channels.clone().filter(|it| !known.contains(it)).collect();
+    if known.len() + new.len() > call.world.config.limits.channels {
+        return Err(Failure::fixed("ERR max number of channels reached"));
+    }
     let mut answers = Vec::new();
     for channel in channels {
-        let channel = Channel {
-            scope,
-            name: channel.clone(),
-        };
-        if call.session.channels.len() >= limit && !call.session.channels.contains(&channel) {
-            return Err(Failure::fixed("ERR max number of channels reached"));
-        }
         call.world.channels.join(call.session, &channel);
         let name = Some(channel.name);
         answers.push(confirmation(call.session, "subscribe", scope, name));
