@@ -4,6 +4,7 @@ use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Instant;
 
@@ -57,12 +58,17 @@ pub enum Mistake {
     /// Two clients have the same id, so each could release the locks of the other.
     #[error("two clients have the same id: draw 16 random bytes for each client")]
     SameClientId,
+    /// The loop has waited for a frozen node, although the other nodes are a quorum.
+    #[error("the loop waits for a frozen node: never block on a single socket")]
+    WaitsForOneNode,
 }
 
 /// The lease is so short that a lock that is held for `LONG` must be renewed.
 const LEASE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_millis(2_500);
 const SHORT: Duration = Duration::from_millis(50);
+/// How long a node stays frozen if the loop gets no lock.
+const FROZEN: Duration = Duration::from_secs(4);
 /// How long a release may take on a busy machine.
 const SLACK: Duration = Duration::from_millis(500);
 
@@ -75,8 +81,8 @@ const SLACK: Duration = Duration::from_millis(500);
 /// # Errors
 /// The first mistake.
 pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
-    let first = try_once(&mut run, 1, SHORT, |_| {})?;
-    let second = try_once(&mut run, 1, SHORT, |_| {})?;
+    let first = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
+    let second = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
     let client = |owner: &Bytes| {
         owner
             .split(|byte| *byte == b'-')
@@ -86,14 +92,15 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     if client(&first.owner) == client(&second.owner) {
         return Err(Mistake::SameClientId);
     }
-    try_once(&mut run, 3, SHORT, |servers| {
+    try_once(&mut run, &start(3)?, SHORT, |servers| {
         if let Some(last) = servers.last() {
             last.freeze();
         }
     })?
     .check(SHORT, Mistake::NotRenewed)?;
-    try_once(&mut run, 1, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
-    let cut = try_once(&mut run, 1, LONG, |servers| {
+    try_with_frozen_node(&mut run)?;
+    try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
+    let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
         thread::sleep(SHORT);
         servers.iter().for_each(Server::cut_next_reply);
     })?;
@@ -119,19 +126,43 @@ impl Seen {
     }
 }
 
-/// Runs the loop once. `trouble` is called when the first node has the lock.
-fn try_once(
-    run: &mut impl FnMut(&Trial) -> io::Result<()>,
-    nodes: u64,
-    hold: Duration,
-    trouble: impl FnOnce(&[Server]) + Send,
-) -> Result<Seen, Mistake> {
+/// Runs the loop with three nodes, one of which is frozen from the start. It thaws after a while, so that a wrong loop ends too.
+fn try_with_frozen_node(run: &mut impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
+    let servers = &start(3)?;
+    servers.iter().skip(2).for_each(Server::freeze);
+    thread::scope(|scope| {
+        let (granted, grant) = mpsc::channel();
+        let is_late = scope.spawn(move || {
+            let is_late = grant.recv_timeout(FROZEN) == Err(RecvTimeoutError::Timeout);
+            servers.iter().for_each(Server::thaw);
+            is_late
+        });
+        let seen = try_once(run, servers, SHORT, move |_| {
+            granted.send(()).ok();
+        });
+        if matches!(is_late.join(), Ok(true)) {
+            return Err(Mistake::WaitsForOneNode);
+        }
+        seen.map(drop)
+    })
+}
+
+fn start(nodes: u64) -> io::Result<Vec<Server>> {
     let start = |index| {
         let run_id = Incarnation::from_seed(index);
         let config = ServerConfig::default();
         Server::start(ServerConfig { run_id, ..config }, "127.0.0.1:0")
     };
-    let servers = (0..nodes).map(start).collect::<io::Result<Vec<_>>>()?;
+    (0..nodes).map(start).collect()
+}
+
+/// Runs the loop once. `trouble` is called when the first node has the lock.
+fn try_once(
+    run: &mut impl FnMut(&Trial) -> io::Result<()>,
+    servers: &[Server],
+    hold: Duration,
+    trouble: impl FnOnce(&[Server]) + Send,
+) -> Result<Seen, Mistake> {
     let task = Trial {
         nodes: servers.iter().map(Server::address).collect(),
         key: "trial".into(),
@@ -140,7 +171,7 @@ fn try_once(
     };
     let done = AtomicBool::new(false);
     let (ended, seen) = thread::scope(|scope| {
-        let watcher = scope.spawn(|| watch(&servers, &task.key, &done, trouble));
+        let watcher = scope.spawn(|| watch(servers, &task.key, &done, trouble));
         let end = StopOnDrop(&done);
         let ended = run(&task);
         drop(end);

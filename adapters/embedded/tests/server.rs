@@ -282,3 +282,24 @@ fn only_loopback_is_served() {
 fn a_loop_that_panics_does_not_hang() {
     quorlock_embedded::try_loop(|_| panic!("a fault of the loop")).ok();
 }
+
+/// This loop blocks on each node before it takes the lock.
+#[test]
+fn a_loop_that_waits_for_all_nodes_is_noticed() {
+    let mut runs = 0;
+    let tried = quorlock_embedded::try_loop(|trial| {
+        runs += 1;
+        for node in &trial.nodes {
+            Client::connect(*node).call(&[b"PING"]);
+        }
+        let mut first = Client::connect(*trial.nodes.first().unwrap());
+        first.call(&[b"SET", trial.key.as_bytes(), format!("{runs}-1").as_bytes()]);
+        thread::sleep(trial.hold * 4);
+        first.call(&[b"DEL", trial.key.as_bytes()]);
+        Ok(())
+    });
+    assert!(
+        matches!(tried, Err(quorlock_embedded::Mistake::WaitsForOneNode)),
+        "{tried:?}"
+    );
+}
