@@ -42,7 +42,7 @@ impl Cli {
         let line: Vec<OsString> = line.into_iter().collect();
         let adapt = |arg: Arg| {
             let value = arg.get_env().and_then(env::var_os);
-            // options below a heading are not common
+            // only --help-all shows the options that have a heading
             let is_common = arg.get_help_heading().is_none();
             let arg = arg.hide_short_help(!is_common);
             if value.is_some_and(|value| value.is_empty()) {
@@ -133,11 +133,11 @@ fn name_variable(
 pub(crate) enum Action {
     /// Let nodes vote under --restart-check strict. For administrators.
     ///
-    /// Run it once with --bootstrap for new servers, and without it to see which nodes vote.
+    /// For new servers, run it once with --bootstrap. Later, run it to see which nodes vote.
     ///
     /// Only armed nodes vote. An armed node stores the run id of its server. A node that was restarted or emptied is no longer
     /// armed, and does not vote for --max-ttl: by then, all locks that it had granted have ended. Clients arm it again when they
-    /// connect. Each database of a server is armed by itself: if the URLs have /DB, arm each DB that has locks.
+    /// connect. You must arm each database separately: if the URLs have /DB, arm each DB that has locks.
     ///
     /// Exit status: 0 every node votes; 64 bad arguments; 69 a node can't be reached, or refuses; 75 a node is in quarantine.
     Arm(ArmArgs),
@@ -280,7 +280,7 @@ pub(crate) struct VoteArgs {
         ("uptime", RestartCheck::Uptime), ("strict", RestartCheck::Strict), ("off", RestartCheck::Off)]))]
     pub(crate) restart_check: RestartCheck,
 
-    /// Grant the lock in the order of the requests of all clients. With --wait 0, you do not get a lock that others wait for.
+    /// Clients get the lock in the order in which they asked. With --wait 0, you do not get a lock that others wait for.
     #[arg(long, env = "QUORLOCK_FAIR", value_parser = FalseyValueParser::new())]
     pub(crate) fair: bool,
 
@@ -379,8 +379,8 @@ pub(crate) struct RunArgs {
 
     /// How long to wait for the lock: a duration, a number of seconds, or forever.
     ///
-    /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every, the default also
-    /// covers the time for which another host runs CMD.
+    /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every and no --wait, quorlock waits
+    /// up to half of the interval while another host runs CMD.
     #[arg(long, short, value_parser = wait)]
     wait: Option<Duration>,
 
@@ -388,14 +388,14 @@ pub(crate) struct RunArgs {
     #[arg(long = "nonblock", short = 'n', conflicts_with = "wait")]
     pub(crate) once: bool,
 
-    /// Run CMD on one of the hosts that start it at this interval.
+    /// Run CMD once per interval, even if several hosts start it.
     ///
     /// For a job that cron starts on several hosts: one host runs CMD, and the others end with 0. If CMD fails, the next host tries
     /// it. The clocks of the hosts may differ by a little less than half of the interval.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<99>, conflicts_with_all = ["at_least", "keys"])]
     pub(crate) every: Option<Duration>,
 
-    /// Run CMD no sooner than this after its last start.
+    /// Skip CMD if a successful run started less than DURATION ago.
     ///
     /// Like --every, for hosts that try more often than CMD should run.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<49>, conflicts_with = "keys")]

@@ -188,7 +188,7 @@ impl fmt::Display for Armed {
                     "in quarantine for {seconds:.1} s more; then it votes again"
                 )?;
                 if *is_too_late {
-                    f.write_str(". It has begun before, so --bootstrap does not apply")?;
+                    f.write_str(". --bootstrap can't end a quarantine that has begun")?;
                 }
                 Ok(())
             }

@@ -192,11 +192,11 @@ impl Clients {
 
 /// Reports at once if a node does not vote, so that the user knows why the command waits. Ends with the client.
 async fn report_nodes(mut watch: NodeWatch, report: Report) {
-    let mut told: Vec<Told> = Vec::new();
+    let mut told: Vec<LastReport> = Vec::new();
     while let Some(nodes) = watch.changed().await {
-        told.resize_with(nodes.len(), Told::default);
+        told.resize_with(nodes.len(), LastReport::default);
         for (node, told) in nodes.iter().zip(&mut told) {
-            let now = Told::of(node);
+            let now = LastReport::of(node);
             let is_connecting = node.problem == Some(Problem::Connecting);
             if !is_connecting && now.differs(told) {
                 report.say(&RunEvent::Node(NodeLine::new(node)));
@@ -208,14 +208,14 @@ async fn report_nodes(mut watch: NodeWatch, report: Report) {
 
 /// The last report about a node. A node that was never reported counts as ready.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct LastReport {
     /// Why the node does not vote. The text does not change while the problem lasts.
     problem: Option<String>,
     quarantined_until: Option<Instant>,
     warning: Option<Warning>,
 }
 
-impl Told {
+impl LastReport {
     fn of(node: &NodeStatus) -> Self {
         let (problem, left) = match &node.problem {
             None => (None, None),
@@ -283,7 +283,7 @@ mod tests {
             (&ready, &unable, false),
         ];
         for (now, before, is_told) in table {
-            let (now, before) = (Told::of(now), Told::of(before));
+            let (now, before) = (LastReport::of(now), LastReport::of(before));
             assert_eq!(now.differs(&before), is_told, "{now:?} after {before:?}");
         }
     }

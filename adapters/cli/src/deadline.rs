@@ -53,7 +53,7 @@ impl Moment {
 /// signal.
 const MARGIN_MIN: Duration = Duration::from_millis(50);
 
-/// For long leases, this part of the lease (5 %) instead: the keeper of a busy machine may have to wait that long.
+/// A long lease gets a margin of 5 %: the keeper of a busy machine may have to wait that long.
 const MARGIN_PART: u32 = 20;
 
 /// The longest time between `SIGTERM` and `SIGKILL`, as a part of the lease, even if `--kill-after` is longer. A renewal is
@@ -83,13 +83,13 @@ impl Deadline {
 
 /// How to compute the deadline.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rule {
+pub(crate) struct DeadlineRule {
     pub(crate) ttl: Duration,
     /// The longest time between `SIGTERM` and `SIGKILL`.
     pub(crate) kill_after: Duration,
 }
 
-impl Rule {
+impl DeadlineRule {
     /// The deadline while the lock is held. It is as late as is safe, because a renewal may still come.
     pub(crate) fn held(self, valid_until: Moment) -> Deadline {
         let kill = valid_until.before(self.margin());
@@ -195,7 +195,7 @@ mod tests {
     fn signals(ttl: u64, kill_after: u64) -> (u128, u128) {
         let began = Moment::now();
         let allowance = ms(ttl) / 100 + ms(2);
-        let rule = Rule {
+        let rule = DeadlineRule {
             ttl: ms(ttl),
             kill_after: ms(kill_after),
         };
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn a_lost_lock_ends_it_at_once_within_what_is_left() {
         let now = Moment::now();
-        let rule = Rule {
+        let rule = DeadlineRule {
             ttl: ms(10_000),
             kill_after: ms(5_000),
         };

@@ -20,7 +20,7 @@ pub(crate) struct Exit {
     signal: Option<i32>,
 }
 
-/// The signals that `quorlock` also ends by, if they have ended its command. They ask a process to end.
+/// If one of these signals kills the command, `quorlock` kills itself with it too. They ask a process to end.
 const PASSED_ON: [Signal; 3] = [Signal::HUP, Signal::INT, Signal::TERM];
 
 /// An error that ends `quorlock` with an exit status of its own.

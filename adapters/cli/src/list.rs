@@ -42,7 +42,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                     Err(error) => unread.push(format!("{node}: {error}")),
                 }
             }
-            // if fewer nodes than a quorum could not be read, the others have all locks
+            // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = if client.is_cluster() {
                 1

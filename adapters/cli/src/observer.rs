@@ -70,7 +70,7 @@ impl KeyLine {
         }
     }
 
-    /// How long that lasts.
+    /// The remaining time, such as ", 3.0s left".
     pub(crate) fn rest(&self) -> String {
         match (self.state, self.left) {
             (Holding::Done, Some(Millis(left))) => format!(", again in {}", span(left)),
@@ -90,7 +90,7 @@ impl Observer {
         // most of the time is needed to connect
         let patience = (args.wait / 4).max(Duration::from_millis(2));
         let timing = Timing {
-            // a bit earlier than this command ends, so that it can say that the node was silent
+            // times out before --wait, so that the command can report a silent node
             connect_timeout: (args.wait / 10 * 7).max(patience),
             round_timeout: patience,
             ..Timing::DEFAULT

@@ -559,7 +559,7 @@ impl Display for LeftRunning {
             ("processes", "are")
         };
         let lock = if *lock_is_kept {
-            "kept until then; see --background"
+            "kept until all processes end; see --background"
         } else {
             "released now"
         };

@@ -15,7 +15,7 @@ use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Release, Verdict
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
 use crate::console::{Console, start_log};
-use crate::deadline::Rule;
+use crate::deadline::DeadlineRule;
 use crate::exit::{Exit, Failed};
 use crate::keeper::Assignment;
 use crate::nodes::{self, GroupKeys};
@@ -57,7 +57,7 @@ fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Fail
     if ttl > max {
         return Err(Failed::usage(format_args!(
             "--ttl {ttl:?} is longer than --max-ttl {max:?}, the longest lease of any client of these \
-             nodes: give a shorter --ttl, or all clients a longer --max-ttl (QUORLOCK_MAX_TTL)"
+             nodes: lower --ttl, or raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"
         )));
     }
     let keys = Keys::new(args.all_keys()).map_err(Failed::usage)?;
@@ -155,7 +155,7 @@ async fn session(
     }
     if is_unmarked {
         let error =
-            "the job is done, but too few nodes could be told: another host may do it again";
+            "the job is done, but too few nodes have recorded that: another host may do it again";
         return Err(Failed::new(Exit::LOST, error));
     }
     let gone = |part: &&Part<Release>| part.told.verdict == Verdict::ExpiredEarlier;
@@ -243,8 +243,8 @@ async fn acquire(
     }
 }
 
-/// Warns if this command runs under a lock and waits for the same lock. Not at once, because that lock may have ended: a service
-/// that goes on in the background still has the variables.
+/// Warns if this command runs under a lock and waits for the same lock. It waits 100 ms first, because the outer
+/// lock may have ended: a service that goes on in the background still has the variables.
 async fn warn_of_own_lock(keys: &Keys) -> Infallible {
     tokio::time::sleep(Duration::from_millis(100)).await;
     let held = ["QUORLOCK_KEY", "QUORLOCK_KEYS"].map(|name| env::var_os(name).unwrap_or_default());
@@ -288,7 +288,7 @@ async fn run_command(
     supervisor: &mut Supervisor,
     report: &Report,
 ) -> Result<Ended, Failed> {
-    let rule = Rule {
+    let rule = DeadlineRule {
         ttl: args.ttl(),
         kill_after: args.kill_after,
     };

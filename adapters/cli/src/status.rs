@@ -112,7 +112,7 @@ pub(crate) fn status(
     })
 }
 
-/// Whether a lock that was taken away still has its former holder, or may have it.
+/// Whether the former holder may still have the lock after `unlock`.
 fn has_kept(former: &Holder, now: &Holder) -> bool {
     match (former, now) {
         (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,

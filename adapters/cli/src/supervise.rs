@@ -12,7 +12,7 @@ use quorlock_tokio::{Lost, LostCause};
 use rustix::process::Signal;
 use tokio::net::UnixStream;
 
-use crate::deadline::{Deadline, Moment, Rule};
+use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
 use crate::keeper::{Assignment, FromKeeper, JobEnded, Keeper, ToKeeper};
 use crate::report::{LostLine, Report, RunEvent};
@@ -78,7 +78,7 @@ impl Supervisor {
         &mut self,
         job: Assignment,
         guard: &MultiGuard,
-        rule: Rule,
+        rule: DeadlineRule,
         report: &Report,
     ) -> Result<Ended, Failed> {
         let program = job.command.first().cloned().unwrap_or_default();
@@ -138,7 +138,7 @@ impl Supervisor {
 }
 
 /// The current deadline of the command; `None` if the lock is lost.
-pub(crate) fn deadline(guard: &MultiGuard, rule: Rule) -> Option<Deadline> {
+pub(crate) fn deadline(guard: &MultiGuard, rule: DeadlineRule) -> Option<Deadline> {
     // the clock is read first: otherwise the deadline could be too late
     let now = Moment::now();
     let left = guard.remaining();

@@ -52,7 +52,7 @@ impl Builder {
             accept_eviction: false,
             tls: None,
             provider: None,
-            // drawn by `build`, which can fail
+            // placeholders: `build` draws the id and the seed, because that can fail
             config: Config::new([], ClientId::from_random([0; 16]), 0),
         }
     }
@@ -104,8 +104,8 @@ impl Builder {
         self
     }
 
-    /// Sets the replicas of each node that must have a grant, renewal or handover before it counts (default: none).
-    /// [`Replication`] describes the cost, and the failures that remain.
+    /// Sets how many replicas of a node must confirm a grant, renewal or handover (default: none). [`Replication`] describes the
+    /// cost, and the failures that remain.
     #[must_use]
     pub const fn replicas(mut self, replication: Replication) -> Self {
         self.config.replication = Some(replication);
@@ -214,8 +214,8 @@ impl Builder {
         self
     }
 
-    /// Sets the name of this client in the `CLIENT LIST` of the servers (default `quorlock`). The client adds an `@` and eight
-    /// digits, with which each of its owner texts begins. So `quorlock list` can show who holds a lock.
+    /// Sets the name of this client in the `CLIENT LIST` of the servers (default `quorlock`). The client appends `@` and eight
+    /// hex digits. Its owner texts begin with the same digits, so `quorlock list` can show who holds a lock.
     #[must_use]
     pub fn client_name(mut self, name: impl Into<String>) -> Self {
         self.client_name = Some(name.into());
@@ -233,7 +233,7 @@ impl Builder {
         }
         for (index, first) in self.nodes.iter().enumerate() {
             let mut others = self.nodes.iter().skip(index + 1);
-            // by their texts, because the TLS settings of two URLs are never equal; the core reports two nodes of the same name
+            // Compare the addresses as text, because the TLS settings of two URLs may differ. The core reports duplicate names.
             let address = first.target().to_string();
             let same = |other: &&NodeUrl| {
                 other.target().to_string() == address && other.name() != first.name()

@@ -50,8 +50,7 @@ impl CoreClock {
         core_time(after, suspends.total)
     }
 
-    /// The time by the runtime's clock at which the core's clock will show `at`, if the machine is not suspended before.
-    /// `None` if that is never.
+    /// Converts a time of the core to a time of the runtime. Assumes no further suspend. `None` if the time never comes.
     pub(crate) fn monotonic(&self, at: Instant) -> Option<Monotonic> {
         if at == Instant::NEVER {
             return None;

@@ -20,8 +20,7 @@ use crate::target::Target;
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
 const READ_PER_WAKE: usize = 64 * 1024;
 
-/// How many bytes a node may send beyond those that were written to it. This is twice the largest answer that the core
-/// accepts by default.
+/// A node may send this many bytes more than it has received. This is twice the largest reply that the core accepts by default.
 const FLOOD: u64 = 2 * 1024 * 1024;
 
 /// While the node sends nothing, its excess falls by this many bytes per microsecond.
@@ -30,10 +29,10 @@ const FORGOTTEN: u64 = 8;
 /// If this many bytes wait to be written, the connection takes no more from the core.
 const OUTPUT_FULL: usize = 64 * 1024;
 
-/// The least time from one question for new credentials to the next.
+/// The shortest pause between two requests for new credentials.
 const LOGIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The longest time that credentials are used without a question for new ones.
+/// The upper limit for [`Login::renew_after`].
 const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
 
 /// Ready if the node has answered on a second connection, or can't be reached.
@@ -200,7 +199,7 @@ impl Transport {
         self.looked = false;
     }
 
-    /// Whether everything was read that the socket had since [`wake`](Self::wake), up to the limit.
+    /// Whether the connection has emptied the socket or reached the read limit since [`wake`](Self::wake).
     pub(crate) const fn is_read(&self) -> bool {
         self.read
     }
@@ -234,8 +233,8 @@ impl Transport {
         self.look(cx);
     }
 
-    /// Passes the credentials to the core, and asks for the next ones later. If there are none then, the connection goes on with
-    /// the present ones, which the server accepts until they expire.
+    /// Passes the credentials to the core, and schedules their renewal. If the renewal fails, the connection keeps the old
+    /// credentials and tries again.
     fn log_in(&mut self, login: Option<Login>) {
         let Some(login) = login else {
             return;
@@ -333,7 +332,7 @@ impl Transport {
         }
     }
 
-    /// Whether the connection takes more bytes from the core. The core limits those that it keeps.
+    /// Whether the output buffer has room. If it is full, the bytes wait in the core.
     pub(crate) fn takes_output(&self) -> bool {
         self.output.len() < OUTPUT_FULL
     }

@@ -43,7 +43,9 @@ pub enum BuildError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedFault {
     /// The URLs of one cluster differ in user, password or database.
-    #[error("all nodes of a cluster need the same user, password and database")]
+    #[error(
+        "all nodes of a cluster need the same user, password and database, and all or none must use TLS"
+    )]
     Differs,
     /// The URL names sentinels. A cluster has none: it does its own failovers.
     #[error("a Redis Cluster has no sentinels: give the URLs of its nodes")]
@@ -233,7 +235,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A lock with a used ticket may be free: then no client holds it.
+    /// Explains the refusal. Nodes refuse a used ticket even if the lock is free.
     fn why_contended(&self, free_in: Option<Duration>) -> String {
         match free_in {
             _ if self.had_ticket => "the ticket was used, or its lease has ended".to_owned(),

@@ -311,9 +311,8 @@ fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
     })
 }
 
-/// The future of [`Guard::lost`]. It is ready when the lock is lost, at the latest
-/// [`Timing::lost_notice`](quorlock_core::Timing) before the end of validity; for short leases, an eighth of the lease
-/// before it. This margin is for timers that fire a millisecond or two late.
+/// The future of [`Guard::lost`]. It is ready when the lock is lost, or shortly before the validity ends, because timers may fire
+/// late. The margin is [`Timing::lost_notice`](quorlock_core::Timing), but at most an eighth of the lease.
 ///
 /// It has its own timer and reads the clock at each poll, so it is on time even if the client's task does not run.
 #[must_use = "a future does nothing unless it is polled"]

@@ -13,7 +13,7 @@ use crate::guard::{Guard, LostFuture};
 use crate::request::Request;
 use crate::runtime::within;
 
-/// While another host runs the job, this host asks again at least this often who has the lock.
+/// The longest pause between two checks of a job that another host runs.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A job that several hosts start at the same times, and that only one of them runs; see [`Client::job`].
@@ -203,7 +203,7 @@ impl Job {
             });
         }
         let began = self.now();
-        // must not miss the mark that `rest` sets
+        // check often enough to see the "done" mark before it expires
         let step = match self.done_for {
             Duration::ZERO => PATIENCE,
             span => PATIENCE.min(span / 8),
@@ -225,7 +225,7 @@ impl Job {
                 }
                 return Err(refused);
             }
-            // a short rest would be too short for the answers of the nodes
+            // merge the last two steps, so that the nodes have time to answer the last try
             let span = if left < step * 2 { left } else { step };
             tried = self.request.clone().acquire_within(span).await;
         }
@@ -240,7 +240,7 @@ impl Job {
         if let Some(tried) = self.unless_silent(patience.min(PATIENCE), once).await {
             return tried;
         }
-        // its error names the silent nodes
+        // try again briefly, to get an error that names the silent nodes
         let request = self.request.clone();
         request.acquire_within(Duration::from_millis(1)).await
     }
@@ -259,7 +259,8 @@ impl Job {
         self.done_for.saturating_sub(elapsed).max(self.done_for / 4)
     }
 
-    /// Whether enough nodes know that the job is done. The job has ended at `ended`, and then [`finish`](Guard::finish) got `rest`.
+    /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
+    /// to [`finish`](Guard::finish).
     pub async fn is_marked(&self, ended: Instant, rest: Duration) -> bool {
         // after this time, the mark may be gone again
         self.marked_for().await.is_some() || self.now().saturating_duration_since(ended) >= rest

@@ -45,8 +45,8 @@ impl NodeUrl {
         &self.target
     }
 
-    /// The name of the node in errors and reports: its address, and its database unless that is 0. If sentinels find the
-    /// node, the name that they use for it and the address of the first sentinel.
+    /// The name of the node in errors and reports: `ADDRESS`, or `NAME@FIRST_SENTINEL` with sentinels. `/DATABASE` follows unless
+    /// the database is 0.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.config.name
@@ -464,9 +464,8 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
 
 /// Replaces everything in `url` that may be a password by `***`.
 ///
-/// This works on the text, because the error about an invalid URL must not show the password either. It hides everything
-/// before the last `@`, and all values of parameters except `db`. If the text is not what it should be, it hides the rest: in a
-/// list of URLs, a comma cuts `redis://:pass,word@host` in two.
+/// This function also accepts invalid URLs. It hides everything before the last `@`, and all parameter values except `db`. It
+/// also hides a malformed part, which may be half of a password: a list splits `redis://:pass,word@host` at the comma.
 pub(crate) fn redacted(url: &str) -> String {
     let (scheme, rest) = split_scheme(url);
     let has_scheme = rest.len() < url.len();
@@ -509,7 +508,7 @@ fn host_before_secret(address: &str) -> Option<&str> {
     (!is_address && (host.is_empty() || !is_number(port))).then_some(host)
 }
 
-/// A parameter without its value. The rest of a password with a `&` looks like a parameter as well.
+/// Hides the value of a parameter. Also hides an unknown name, which may be the end of a password that contains `&`.
 fn parameter(text: &str) -> String {
     match text.split_once('=') {
         Some(("db", number)) if is_number(number) => text.to_owned(),

@@ -133,7 +133,7 @@ impl Request {
         self.keys.as_ref().map_err(Clone::clone)
     }
 
-    /// The error details for a lock that was not acquired within this time although no node has refused it.
+    /// Builds the error details for a request that timed out after `waited`. The list of problems is empty.
     ///
     /// # Errors
     /// There are no keys, or one is there twice.
@@ -152,7 +152,7 @@ impl Request {
         })
     }
 
-    /// Tries for as long as `wait` says, which gets the present time.
+    /// Acquires the lock. `wait` takes the current time and returns how long to try.
     async fn wait(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
         let mut pending = self.start(wait)?;
         let outcome = pending.outcome().await;
@@ -245,8 +245,8 @@ struct PendingLock<'a> {
 }
 
 impl PendingLock<'_> {
-    /// Waits for the end of the acquisition. If a guard of this client has the lock, perhaps the waiting task itself holds it. So
-    /// after a while, this writes to the log.
+    /// Waits for the result. Logs a warning if another guard of this client holds the lock for long: the task may be waiting for
+    /// itself.
     async fn outcome(&self) -> Outcome {
         let client = &self.request.handle.state;
         let mut outcome = pin!(self.state.progress.wait(Outcome::of));

@@ -38,7 +38,7 @@ const SEND: Duration = Duration::from_millis(50);
 /// The names of all nodes of a client, in the order of their configuration.
 pub(crate) type AllNames = Arc<[String]>;
 
-/// How many changes of nodes there were, and whether the client's task has ended, so that no more will follow.
+/// Counts the changes of nodes. `ended` means that the client's task has ended.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeChanges {
     pub(crate) count: u64,
@@ -171,7 +171,7 @@ impl ClientState {
         })
     }
 
-    /// Starts a renewal. Returns its number, counted from the grant: it is done when [`LockProgress::decided`] has reached that.
+    /// Starts a renewal and returns its number. The renewal has ended when [`LockProgress::decided`] reaches this number.
     pub(crate) fn extend(
         &self,
         lock: LockId,

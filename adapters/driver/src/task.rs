@@ -29,13 +29,13 @@ use crate::shared::{ClientState, LockState};
 use crate::target::Target;
 use crate::watched::{Wakers, wake};
 
-/// Rounds of the loop in one poll. Then other tasks of the runtime run, and timeouts count even if there is more to read.
+/// The most turns in one poll. After them, the task handles timeouts even if input is left, and yields.
 const TURNS: usize = 16;
 
 /// The size of the buffer through which all sockets are read.
 const SCRATCH: usize = 16 * 1024;
 
-/// After this many events, the task wakes those that wait for them before it takes more.
+/// The most events in one turn. The task wakes their waiters before it takes more events.
 const EVENTS: usize = 128;
 
 /// The pause for a node that sends without end. Meanwhile, the runtime polls its sockets and timers, and runs other tasks.
@@ -59,7 +59,7 @@ pub(crate) struct Driver {
     effects: Effects,
     /// Whether other tasks have run since the last turn. Those that were just woken may have made new requests.
     gathered: bool,
-    /// Rounds of the loop since the last timeout check that did not depend on the sockets.
+    /// Counts the turns without a sleep. At [`TURNS`], the task handles timeouts even if input is left.
     turns: usize,
 }
 
@@ -69,7 +69,7 @@ struct TaskTimer {
     set: Option<(Monotonic, Instant)>,
 }
 
-/// Work that a turn leaves for the time when it has released the mutex of the core.
+/// Work that the task does after it has released the mutex of the core.
 #[derive(Default)]
 struct Effects {
     /// Nodes to connect, disconnect or probe; with the address, if it comes from the cluster.
@@ -259,8 +259,7 @@ impl Driver {
         }
     }
 
-    /// Sets the timer to `at`, unless it fires earlier. In that case it is set again when it fires: most deadlines move to a
-    /// later time before they come.
+    /// Makes the timer fire at `at` or earlier. Keeps an earlier timer: most deadlines are postponed, so this saves resets.
     fn poll_alarm(&mut self, cx: &mut Context<'_>, at: Instant) -> Poll<()> {
         let Some(due) = self.client.clock.monotonic(at) else {
             return Poll::Pending;

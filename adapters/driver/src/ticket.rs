@@ -79,9 +79,7 @@ impl fmt::Display for Ticket {
 
 /// A text that is not a valid ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this is no ticket of a lock, or only a part of one: it begins with {FORM}: and has six fields"
-)]
+#[error("the ticket is invalid or incomplete: a ticket begins with {FORM}: and has six fields")]
 pub struct TicketError;
 
 impl FromStr for Ticket {

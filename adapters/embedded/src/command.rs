@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::node::World;
+use crate::node::NodeData;
 use crate::reply::{CommandResult, Failure, Response};
 use crate::script;
 use crate::session::{ConnectionId, Peer};
@@ -35,7 +35,7 @@ pub(crate) struct Call<'n> {
     pub(crate) session: &'n mut Peer,
     /// Connections with messages for [`Node::poll_push`](crate::Node::poll_push).
     pub(crate) told: &'n mut BTreeSet<ConnectionId>,
-    pub(crate) world: &'n mut World,
+    pub(crate) data: &'n mut NodeData,
 }
 
 impl Call<'_> {
@@ -56,14 +56,14 @@ impl Call<'_> {
         };
         message.encode(&mut session.pushed, session.protocol);
         self.told.insert(to);
-        if session.pushed.len() > self.world.config.limits.output {
+        if session.pushed.len() > self.data.config.limits.output {
             self.end(to);
         }
     }
 
     pub(crate) fn end(&mut self, other: ConnectionId) {
         if let Some(session) = self.others.remove(&other) {
-            self.world.channels.forget(&session);
+            self.data.channels.forget(&session);
             self.closed.push_back(other);
         }
     }

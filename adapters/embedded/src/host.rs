@@ -1,4 +1,4 @@
-//! Functions for the host of a node that clients do not have: reading keys, snapshots, moving slots and keys, and replicas
+//! Functions that only the host program can call: reading keys, snapshots, moving slots and keys, and replicas
 //! that lag.
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::time::ServerTime;
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct KeyValue {
     /// The string; `None` for other types.
     pub value: Option<Bytes>,
     /// The last millisecond since 1970 in which the key exists; `None` if it never expires.
@@ -38,9 +38,9 @@ impl Node {
     /// assert_eq!(node.look(now, &Bytes::from_static(b"job")), None);
     /// ```
     #[must_use]
-    pub fn look(&self, now: ServerTime, name: &Bytes) -> Option<Look> {
-        let (value, expiry) = self.world.store.peek(&Key::new(0, name), now)?;
-        Some(Look {
+    pub fn look(&self, now: ServerTime, name: &Bytes) -> Option<KeyValue> {
+        let (value, expiry) = self.data.store.peek(&Key::new(0, name), now)?;
+        Some(KeyValue {
             value: match value {
                 Data::List(_) | Data::Scores(_) => None,
                 Data::String(text) => Some(text.clone()),
@@ -55,13 +55,13 @@ impl Node {
     /// The current keys, for [`restore`](Self::restore).
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot(self.world.store.clone())
+        Snapshot(self.data.store.clone())
     }
 
     /// Replaces the keys of the node. After a [`restart`](Self::restart), this simulates a server that had not written its
     /// last changes to disk.
     pub fn restore(&mut self, snapshot: &Snapshot) {
-        self.world.store = snapshot.0.clone();
+        self.data.store = snapshot.0.clone();
     }
 }
 
@@ -78,7 +78,7 @@ impl Node {
     /// There is no `READONLY`, and there are no epochs or elections. `CLUSTER SLOTS` is the only command for administrators.
     pub fn set_cluster(&mut self, view: ClusterView) {
         let lost: Vec<_> = self
-            .world
+            .data
             .channels
             .all()
             .filter(|channel| channel.scope == Scope::Slot)
@@ -86,30 +86,30 @@ impl Node {
             .cloned()
             .collect();
         for channel in lost {
-            for listener in self.world.channels.listeners(&channel) {
+            for listener in self.data.channels.listeners(&channel) {
                 if let Some(session) = self.sessions.get_mut(&listener) {
-                    self.world.channels.leave(session, &channel);
+                    self.data.channels.leave(session, &channel);
                     let told = left(session, &channel);
                     told.encode(&mut session.pushed, session.protocol);
                     self.told.insert(listener);
                 }
             }
         }
-        let store = &mut self.world.store;
+        let store = &mut self.data.store;
         store.retain(|key| view.keeps(HashSlot::of(&key.name)));
-        self.world.count_change();
-        self.world.cluster = Some(view);
+        self.data.count_change();
+        self.data.cluster = Some(view);
     }
 
     /// What the node knows about its cluster; `None` if it belongs to none.
     #[must_use]
     pub const fn cluster(&self) -> Option<&ClusterView> {
-        self.world.cluster.as_ref()
+        self.data.cluster.as_ref()
     }
 
     /// The keys of a slot, in order, like `CLUSTER GETKEYSINSLOT`.
     pub fn keys_in(&self, now: ServerTime, slot: HashSlot) -> impl Iterator<Item = &Bytes> {
-        let names = self.world.store.names(0, now);
+        let names = self.data.store.names(0, now);
         names.filter(move |name| HashSlot::of(name) == slot)
     }
 
@@ -122,7 +122,7 @@ impl Node {
         (to, there): (&mut Self, ServerTime),
     ) -> bool {
         let key = Key::new(0, name);
-        let Some((value, expiry)) = self.world.store.peek(&key, now) else {
+        let Some((value, expiry)) = self.data.store.peek(&key, now) else {
             return false;
         };
         let expiry = match expiry {
@@ -133,12 +133,12 @@ impl Node {
             Expiry::Never => Expiry::Never,
         };
         let value = value.clone();
-        let moved = to.world.store.insert(&key, value, expiry, there).is_ok();
+        let moved = to.data.store.insert(&key, value, expiry, there).is_ok();
         if moved {
-            self.world.store.remove(&key, now);
+            self.data.store.remove(&key, now);
             // the replicas of both nodes get the change
-            self.world.count_change();
-            to.world.count_change();
+            self.data.count_change();
+            to.data.count_change();
         }
         moved
     }
@@ -161,7 +161,7 @@ impl Node {
 /// assert_eq!(output.split(), "+OK\r\n");
 ///
 /// let written = node.written();
-/// node.handle_heard(0, written);
+/// node.handle_replica_ack(0, written);
 /// assert_eq!(node.poll_ready(now), Some(connection));
 /// node.handle_input(now, connection, &mut input, &mut output);
 /// assert_eq!(output, ":1\r\n");
@@ -171,20 +171,20 @@ impl Node {
     /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
-        let replicas = self.world.config.replicas;
-        self.world.replication = ReplicaProgress::lagging(replicas.into());
+        let replicas = self.data.config.replicas;
+        self.data.replication = ReplicaProgress::lagging(replicas.into());
     }
 
     /// The position of the last change. It moves only if replicas lag.
     #[must_use]
     pub fn written(&self) -> Offset {
-        self.world.replication.written()
+        self.data.replication.written()
     }
 
     /// Reports that a replica (counted from 0) has all changes of this incarnation up to `offset`. Ignores an unknown
     /// replica or an older position.
-    pub fn handle_heard(&mut self, replica: usize, offset: Offset) {
-        if let ReplicaProgress::Lagging { heard, .. } = &mut self.world.replication
+    pub fn handle_replica_ack(&mut self, replica: usize, offset: Offset) {
+        if let ReplicaProgress::Lagging { heard, .. } = &mut self.data.replication
             && let Some(heard) = heard.get_mut(replica)
         {
             *heard = offset.max(*heard);
@@ -193,11 +193,11 @@ impl Node {
 
     /// A connection whose `WAIT` has ended, because enough replicas have the change or its time is over.
     /// [`handle_input`](Self::handle_input) then answers it, even without new input. Call this after
-    /// [`handle_heard`](Self::handle_heard) and at [`poll_timeout`](Self::poll_timeout), until it returns `None`.
+    /// [`handle_replica_ack`](Self::handle_replica_ack) and at [`poll_timeout`](Self::poll_timeout), until it returns `None`.
     #[must_use]
     pub fn poll_ready(&self, now: ServerTime) -> Option<ConnectionId> {
         let mut waits = self.waits();
-        let is_over = |wait| self.world.replication.answer(wait, now).is_some();
+        let is_over = |wait| self.data.replication.answer(wait, now).is_some();
         waits.find_map(|(id, wait)| is_over(wait).then_some(id))
     }
 

@@ -55,12 +55,12 @@ mod trial;
 
 pub use cluster::ClusterView;
 pub use config::{Incarnation, ServerConfig, ServerLimits};
-pub use host::{Look, Snapshot};
+pub use host::{KeyValue, Snapshot};
 pub use memory::{CallError, MemoryConnection, MemoryNode};
 pub use node::{Node, Progress, StoredKeys, TooManyConnections};
 pub use replicas::Offset;
 pub use server::Server;
 pub use session::ConnectionId;
-pub use sockets::{News, Sockets};
+pub use sockets::{SocketEvent, Sockets};
 pub use time::ServerTime;
 pub use trial::{Mistake, Trial, try_loop};

@@ -49,12 +49,12 @@ pub struct Node {
     pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
     /// Connections with messages for [`Node::poll_push`].
     pub(crate) told: BTreeSet<ConnectionId>,
-    pub(crate) world: World,
+    pub(crate) data: NodeData,
 }
 
 /// The state that all connections of a node share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct World {
+pub(crate) struct NodeData {
     pub(crate) channels: Channels,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<ClusterView>,
@@ -65,7 +65,7 @@ pub(crate) struct World {
     pub(crate) store: Store,
 }
 
-impl World {
+impl NodeData {
     /// Counts what a command or the host has just changed, so that replicas get it.
     pub(crate) fn count_change(&mut self) {
         if self.store.take_changed() {
@@ -123,9 +123,9 @@ impl Node {
             next_id: ConnectionId::FIRST,
             sessions: BTreeMap::new(),
             told: BTreeSet::new(),
-            world: World {
+            data: NodeData {
                 channels: Channels::default(),
-                replication: ReplicaProgress::Prompt(config.replicas),
+                replication: ReplicaProgress::InSync(config.replicas),
                 cluster: None,
                 scripts: Loaded::new(),
                 started: now,
@@ -144,14 +144,14 @@ impl Node {
     pub fn restart(&mut self, now: ServerTime, keys: StoredKeys) {
         let config = ServerConfig {
             first_incarnation: false,
-            run_id: self.world.config.run_id.next(),
-            ..self.world.config.clone()
+            run_id: self.data.config.run_id.next(),
+            ..self.data.config.clone()
         };
         let earlier = core::mem::replace(self, Self::new(config, now));
-        self.world.replication = earlier.world.replication.restarted();
-        self.world.cluster = earlier.world.cluster;
+        self.data.replication = earlier.data.replication.restarted();
+        self.data.cluster = earlier.data.cluster;
         if keys == StoredKeys::Kept {
-            self.world.store = earlier.world.store;
+            self.data.store = earlier.data.store;
         }
     }
 
@@ -160,13 +160,13 @@ impl Node {
     /// # Errors
     /// There are already [`ServerLimits::connections`](crate::ServerLimits::connections) connections.
     pub fn connect(&mut self) -> Result<ConnectionId, TooManyConnections> {
-        let limit = self.world.config.limits.connections;
+        let limit = self.data.config.limits.connections;
         if self.sessions.len() >= limit {
             return Err(TooManyConnections(limit));
         }
         let id = self.next_id;
         self.next_id = id.next();
-        let session = Peer::new(id, self.world.config.password.is_none());
+        let session = Peer::new(id, self.data.config.password.is_none());
         self.sessions.insert(id, Box::new(session));
         Ok(id)
     }
@@ -174,7 +174,7 @@ impl Node {
     /// Removes a connection that the client has closed. Does nothing if the node does not know it.
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(session) = self.sessions.remove(&connection) {
-            self.world.channels.forget(&session);
+            self.data.channels.forget(&session);
         }
     }
 
@@ -197,7 +197,7 @@ impl Node {
         let progress = self.serve(now, &mut session, input, output);
         if session.closing {
             input.clear();
-            self.world.channels.forget(&session);
+            self.data.channels.forget(&session);
             self.closed.push_back(connection);
         } else {
             self.sessions.insert(connection, session);
@@ -244,7 +244,7 @@ impl Node {
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Progress {
-        let limits = self.world.config.limits;
+        let limits = self.data.config.limits;
         // messages from other connections come before the next reply
         take_pushed(session, output);
         while !session.closing {
@@ -252,7 +252,7 @@ impl Node {
                 return Progress::Full;
             }
             if let Some(wait) = session.waiting {
-                let Some(heard) = self.world.replication.answer(wait, now) else {
+                let Some(heard) = self.data.replication.answer(wait, now) else {
                     return Progress::Waiting;
                 };
                 session.waiting = None;
@@ -270,7 +270,7 @@ impl Node {
                         others: &mut self.sessions,
                         session,
                         told: &mut self.told,
-                        world: &mut self.world,
+                        data: &mut self.data,
                     };
                     command::execute(&mut call, &request)
                 }
@@ -279,8 +279,8 @@ impl Node {
                     Err(failure)
                 }
             };
-            self.world.count_change();
-            session.seen = self.world.replication.written();
+            self.data.count_change();
+            session.seen = self.data.replication.written();
             match outcome {
                 Ok(answer) => answer.encode(output, session.protocol),
                 Err(failure) => encode::error(output, failure.text()),

@@ -51,7 +51,7 @@ impl Outbox {
         pending.bytes.extend_from_slice(bytes);
         let full = pending.bytes.len() > limit;
         drop(pending);
-        if full || !self.has_carrier(id) {
+        if full || !self.start_writer(id) {
             self.end();
         }
         self.news.notify_one();
@@ -89,7 +89,7 @@ impl Outbox {
     }
 
     /// Starts the second thread if it is not running. False if the system has no thread left.
-    fn has_carrier(self: &Arc<Self>, id: ConnectionId) -> bool {
+    fn start_writer(self: &Arc<Self>, id: ConnectionId) -> bool {
         let mut carrier = lock(&self.carrier);
         if carrier.is_none() {
             let outbox = Arc::clone(self);

@@ -21,7 +21,7 @@ pub(crate) enum ReplicaProgress {
     /// The caller reports the progress of each replica.
     Lagging { heard: Vec<Offset>, written: Offset },
     /// This many replicas, which are always up to date. Changes are not counted, so that nodes with the same keys are equal.
-    Prompt(u8),
+    InSync(u8),
 }
 
 /// A `WAIT` that is not answered yet.
@@ -40,7 +40,7 @@ impl ReplicaProgress {
     pub(crate) fn restarted(&self) -> Self {
         match self {
             Self::Lagging { heard, .. } => Self::lagging(heard.len()),
-            Self::Prompt(replicas) => Self::Prompt(*replicas),
+            Self::InSync(replicas) => Self::InSync(*replicas),
         }
     }
 
@@ -62,7 +62,7 @@ impl ReplicaProgress {
     pub(crate) fn written(&self) -> Offset {
         match self {
             Self::Lagging { written, .. } => *written,
-            Self::Prompt(_) => Offset::default(),
+            Self::InSync(_) => Offset::default(),
         }
     }
 
@@ -73,7 +73,7 @@ impl ReplicaProgress {
                 let there = heard.iter().filter(|heard| **heard >= wait.offset);
                 (heard.len(), there.count())
             }
-            Self::Prompt(replicas) => (usize::from(*replicas), usize::from(*replicas)),
+            Self::InSync(replicas) => (usize::from(*replicas), usize::from(*replicas)),
         };
         let late = wait.until.is_some_and(|until| until <= now);
         (heard >= wait.replicas || wait.replicas > there || late).then_some(heard)

@@ -98,7 +98,7 @@ impl Parser {
         };
         // Redis ignores these two bytes. A node for tests should notice a client that counts its bytes wrong.
         if end != END {
-            return Err(protocol("expected CRLF behind an argument"));
+            return Err(protocol("expected CRLF after an argument"));
         }
         self.arguments.push(input.split_to(length).freeze());
         input.advance(END.len());
@@ -253,7 +253,7 @@ mod tests {
             (b"*1\r\n\r\n", "expected '$', got ' '"),
             (b"*1\r\n$-1\r\n", "invalid bulk length"),
             (b"*1\r\n$999999999999\r\n", "invalid bulk length"),
-            (b"*1\r\n$4\r\nPINGxx", "expected CRLF behind an argument"),
+            (b"*1\r\n$4\r\nPINGxx", "expected CRLF after an argument"),
             (b"*1\rx", "expected LF after CR"),
             (&long, "too big mbulk count string"),
         ] {

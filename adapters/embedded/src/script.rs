@@ -42,7 +42,7 @@ pub(crate) fn eval(
 ) -> CommandResult {
     let (keys, arguments) = split(keys, rest)?;
     let (script, function) = compile(text)?;
-    call.world.scripts.insert(script.sha);
+    call.data.scripts.insert(script.sha);
     function(&mut Run::new(call, keys, arguments))
 }
 
@@ -82,14 +82,14 @@ pub(crate) fn flush(call: &mut Call<'_>, mode: &[Bytes]) -> CommandResult {
             "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
         ));
     }
-    call.world.scripts.clear();
+    call.data.scripts.clear();
     Ok(Response::OK)
 }
 
 /// `SCRIPT LOAD text`: answers with the digest.
 pub(crate) fn load(call: &mut Call<'_>, text: &Bytes) -> CommandResult {
     let (script, _) = compile(text)?;
-    call.world.scripts.insert(script.sha);
+    call.data.scripts.insert(script.sha);
     Ok(script.sha.into())
 }
 
@@ -125,7 +125,7 @@ fn compile(text: &[u8]) -> Result<&'static Program, Failure> {
 
 fn find(call: &Call<'_>, sha: &[u8]) -> Option<&'static Program> {
     PROGRAMS.iter().find(|(script, _)| {
-        script.sha.as_bytes().eq_ignore_ascii_case(sha) && call.world.scripts.contains(script.sha)
+        script.sha.as_bytes().eq_ignore_ascii_case(sha) && call.data.scripts.contains(script.sha)
     })
 }
 
@@ -460,7 +460,7 @@ fn arm(run: &mut Run<'_, '_>) -> CommandResult {
     Ok(run.answer((-1, ceil_millis(left))))
 }
 
-/// A place in the queue of a lock. Its text is the name of the waiter, a colon, and the end of the place.
+/// A place in the queue of a lock: `<waiter>:<end of the place>`.
 struct QueueEntry<'q> {
     text: &'q [u8],
     waiter: &'q [u8],

@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use bytes::{Bytes, BytesMut};
 
 use crate::config::ServerConfig;
-use crate::host::Look;
+use crate::host::KeyValue;
 use crate::node::{Node, Progress, TooManyConnections};
 use crate::outbox::{Outbox, lock};
 use crate::session::ConnectionId;
@@ -105,7 +105,7 @@ impl Server {
 
     /// What a client would find under a key in database 0.
     #[must_use]
-    pub fn look(&self, name: &Bytes) -> Option<Look> {
+    pub fn look(&self, name: &Bytes) -> Option<KeyValue> {
         lock(&self.shared).node.look(ServerTime::system(), name)
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Peer {
     pub(crate) protocol: Protocol,
     /// Messages that were not sent yet.
     pub(crate) pushed: BytesMut,
-    /// The position of the last change, by any connection, when this one had its last reply. `WAIT` waits for it.
+    /// The node's offset when it last replied to this connection. `WAIT` waits for it.
     pub(crate) seen: Offset,
     /// The `WAIT` that blocks this connection.
     pub(crate) waiting: Option<PendingWait>,

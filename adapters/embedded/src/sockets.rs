@@ -26,13 +26,13 @@ const ROOM: usize = 1_000;
 pub struct Sockets {
     nodes: Vec<MemoryNode>,
     open: BTreeMap<Conn, Socket>,
-    news: Vec<(Conn, News)>,
+    news: Vec<(Conn, SocketEvent)>,
     now: Instant,
 }
 
 /// An event of a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum SocketEvent {
     /// The node has closed or refused the connection.
     Closed(String),
     /// The connection is open.
@@ -80,10 +80,10 @@ impl Sockets {
             Some(Ok(connection)) => {
                 let room = ROOM;
                 self.open.insert(conn, Socket { connection, room });
-                News::Connected
+                SocketEvent::Connected
             }
-            Some(Err(error)) => News::Closed(error.to_string()),
-            None => News::Closed("there is no such node".into()),
+            Some(Err(error)) => SocketEvent::Closed(error.to_string()),
+            None => SocketEvent::Closed("there is no such node".into()),
         };
         self.news.push((conn, news));
     }
@@ -105,24 +105,26 @@ impl Sockets {
         socket.room -= taken.len();
         if taken.is_empty() {
             socket.room = ROOM;
-            self.news.push((conn, News::Writable));
+            self.news.push((conn, SocketEvent::Writable));
         }
         Ok(taken.len())
     }
 
     /// Returns the next events. Without any, the clock jumps to `until`.
-    pub fn wait(&mut self, until: Option<Instant>) -> Vec<(Conn, News)> {
+    pub fn wait(&mut self, until: Option<Instant>) -> Vec<(Conn, SocketEvent)> {
         for (conn, socket) in &mut self.open {
             let bytes = socket.connection.receive();
             let pieces = bytes.chunks(ROOM).map(BytesMut::from);
             self.news
-                .extend(pieces.map(|piece| (*conn, News::Received(piece))));
+                .extend(pieces.map(|piece| (*conn, SocketEvent::Received(piece))));
             if !socket.connection.is_open() {
                 let reason = "the node has closed the connection".into();
-                self.news.push((*conn, News::Closed(reason)));
+                self.news.push((*conn, SocketEvent::Closed(reason)));
             }
         }
-        let ended = |(conn, news): &(Conn, News)| matches!(news, News::Closed(_)).then_some(*conn);
+        let ended = |(conn, news): &(Conn, SocketEvent)| {
+            matches!(news, SocketEvent::Closed(_)).then_some(*conn)
+        };
         for conn in self.news.iter().filter_map(ended) {
             self.open.remove(&conn);
         }

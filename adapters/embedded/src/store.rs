@@ -191,7 +191,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes room for `bytes` more in a value of the same type as `empty`, which is stored if there is no such key.
+    /// Reserves `bytes` more for a value. Stores `empty` if the key is missing. Fails if the types differ.
     fn grow(
         &mut self,
         key: &Key,

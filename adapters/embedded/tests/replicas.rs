@@ -84,7 +84,7 @@ fn who_waits_is_answered_when_a_replica_has_heard_and_then_goes_on() {
     assert_eq!(peer.hear(&mut node, after(99)), waiting(""));
 
     let written = node.written();
-    node.handle_heard(0, written);
+    node.handle_replica_ack(0, written);
     assert_eq!(node.poll_ready(after(99)), Some(peer.id));
     assert_eq!(peer.hear(&mut node, after(99)), idle(":1\r\n$1\r\nv\r\n"));
     assert_eq!(
@@ -105,7 +105,7 @@ fn the_time_is_up_in_the_millisecond_that_was_said() {
     let two: &[&[u8]] = &[b"WAIT", b"2", b"100"];
     assert_eq!(peer.send(&mut node, NOW, &[SET, two]).0, Progress::Waiting);
     let written = node.written();
-    node.handle_heard(1, written);
+    node.handle_replica_ack(1, written);
     assert_eq!(node.poll_ready(after(99)), None);
     assert_eq!(node.poll_ready(after(100)), Some(peer.id));
     assert_eq!(
@@ -127,7 +127,7 @@ fn a_wait_without_a_time_goes_on_until_enough_have_heard() {
     assert_eq!(node.poll_timeout(), None);
     assert_eq!(node.poll_ready(after(1_000_000)), None);
     let written = node.written();
-    node.handle_heard(0, written);
+    node.handle_replica_ack(0, written);
     assert_eq!(peer.hear(&mut node, NOW), idle(":1\r\n"));
 }
 
@@ -142,16 +142,16 @@ fn what_a_connection_has_seen_is_waited_for() {
     let seen = other.send(&mut node, NOW, &[GET, WAIT]);
     assert_eq!(seen, waiting("$1\r\nv\r\n"));
     let heard = node.written();
-    node.handle_heard(0, heard);
+    node.handle_replica_ack(0, heard);
     assert_eq!(other.hear(&mut node, NOW), idle(":1\r\n"));
 
     assert_eq!(other.send(&mut node, NOW, &[SET]), idle("+OK\r\n"));
     assert_eq!(one.send(&mut node, NOW, &[WAIT]), idle(":1\r\n"));
     assert_eq!(other.send(&mut node, NOW, &[WAIT]), waiting(""));
-    node.handle_heard(0, heard);
+    node.handle_replica_ack(0, heard);
     assert_eq!(node.poll_ready(NOW), None, "that is old");
     let written = node.written();
-    node.handle_heard(1, written);
+    node.handle_replica_ack(1, written);
     assert_eq!(node.poll_ready(NOW), None, "there is no such replica");
 }
 
@@ -249,7 +249,7 @@ fn a_restart_begins_with_replicas_that_have_heard_nothing() {
         let mut peer = Peer::of(&mut node);
         assert_eq!(peer.send(&mut node, NOW, &[SET, SET]).0, Progress::Idle);
         let earlier = node.written();
-        node.handle_heard(0, earlier);
+        node.handle_replica_ack(0, earlier);
         node.restart(NOW, keys);
         assert!(node.written() < earlier);
         let mut peer = Peer::of(&mut node);

@@ -6,7 +6,7 @@ use core::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::RELEASE;
 use quorlock_embedded::{
-    ConnectionId, Incarnation, Look, Node, Progress, ServerConfig, ServerTime, StoredKeys,
+    ConnectionId, Incarnation, KeyValue, Node, Progress, ServerConfig, ServerTime, StoredKeys,
 };
 use quorlock_resp::encode;
 
@@ -123,7 +123,7 @@ fn a_snapshot_brings_back_the_keys_of_its_time() {
     assert_eq!(node.look(NOW, &key), None);
     node.restore(&snapshot);
     let last_millisecond = NOW.as_millis() + 6_000;
-    let old = Look {
+    let old = KeyValue {
         value: Some("old".into()),
         expires: Some(last_millisecond),
     };

@@ -20,8 +20,8 @@
 //! each caller pauses for a random time before it waits. The pause can double after every further refusal, as for senders on an
 //! Ethernet. A caller may still lose many times, until its deadline.
 //!
-//! If other callers always wait for each lock, a single try is hardly ever granted, and never with a fair queue. So after its
-//! eighth refusal, a caller that was granted a lock also waits for the others, until its `patience` ends.
+//! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after eight refusals, the caller
+//! keeps its granted locks and waits up to `patience` for the others.
 //!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.

@@ -21,19 +21,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// With many permits, the pause is shorter, so that a waiter soon finds a free one.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 
-/// How long it takes to try all permits, unless the pause is the shortest or the longest one.
+/// A waiter aims to try all permits in this time. Its pause stays between [`SHORTEST_PAUSE`] and [`PAUSE`].
 const SWEEP: Duration = Duration::from_secs(5);
 
 /// How long such a try may take. The nodes of a permit may be down.
 const TRY: Duration = Duration::from_secs(1);
 
-/// After this time a caller waits for two permits, after twice this time for four, and so on.
+/// After this time, a caller doubles the number of permits that it waits for. Each further step takes twice as long.
 const STEP: Duration = Duration::from_millis(500);
 
 /// The most permits that a caller waits for at a time.
 ///
-/// A waiter renews its place in the queue of each of these permits, and gets a message for each release. If fifty clients waited
-/// for all permits from the start, they would be busy with that, at least with permits that are only held for milliseconds.
+/// Each queue costs traffic: the waiter renews its place there, and gets a message for each release. Without a limit, this
+/// traffic would overload the clients when permits change hands quickly.
 const MOST: usize = 8;
 
 /// The keys of the permits of a semaphore.
@@ -161,7 +161,7 @@ impl Semaphore {
     }
 }
 
-/// Waits for one permit. Tries again after passing errors.
+/// Waits for one permit. Tries again after a temporary error.
 async fn wait_for(
     runtime: &dyn Runtime,
     permit: Request,

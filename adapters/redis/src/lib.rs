@@ -176,7 +176,7 @@ impl<C: Connection> Commands<C> {
             match answer {
                 Ok(answer) => self.answers.extend_from_slice(&answer),
                 Err(error) => {
-                    // the client would take the next answer for that of this command
+                    // drop the later replies: the client would match them to the wrong commands
                     self.asked.clear();
                     return Err(error);
                 }

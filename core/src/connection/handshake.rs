@@ -165,7 +165,7 @@ impl Handshake {
             (HandshakeStep::RaiseScore, Some(error)) if error.message().starts_with("NOPERM") => {
                 self.info.cannot_count = Some(error);
             }
-            // a server that runs scripts does not know this one
+            // `NOSCRIPT` is the expected reply; a permanent error means that the server refuses scripts
             (HandshakeStep::Scripts, Some(error)) if error.kind() == ErrorKind::Permanent => {
                 self.info.cannot_run_scripts = Some(error);
             }
@@ -250,8 +250,8 @@ impl Handshake {
         }
     }
 
-    /// Ends the previous connection, if the server still has it. Only within the same incarnation, because each incarnation
-    /// counts its connections from the start. Returns true if there will be an answer.
+    /// Ends the previous connection on the server. Skips this after a restart, because another connection may have the id now.
+    /// Returns true if it has written a command.
     fn kill_old(&mut self, out: &mut BytesMut) -> bool {
         let (old, new) = (self.previous, self.identity);
         match old.client_id {

@@ -312,8 +312,8 @@ impl Nodes {
         self.entries.get(node.index())?.last_error.as_ref()
     }
 
-    /// Whether the server may still execute a command that was sent on an earlier connection at `from` or later: there was such a
-    /// connection, and this user may not end it on the server.
+    /// Whether the server may still execute a command of an old connection. It may if that connection ended at `from` or later,
+    /// and this user may not run `CLIENT KILL`.
     pub(crate) fn may_execute_late(&self, node: NodeId, from: Instant) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|entry| {
@@ -371,8 +371,8 @@ impl Nodes {
         state
     }
 
-    /// The name of another node that is the same incarnation of a server, or was `recently`: its votes under that name may still
-    /// count.
+    /// The name of another node with the same run id. Includes nodes that disconnected within `recently`, because their votes may
+    /// still count.
     fn same_server(
         &self,
         now: Instant,
@@ -391,8 +391,8 @@ impl Nodes {
         Some((&*same.name).into())
     }
 
-    /// A connection starts. If it reaches another incarnation of the server than before, forgets everything about the former one,
-    /// and returns when the last connection to that one ended.
+    /// Records the incarnation of a new connection. If the incarnation has changed, forgets the old one and returns when its last
+    /// connection ended.
     fn begin_incarnation(&mut self, node: NodeId, incarnation: Option<RunId>) -> Option<Instant> {
         let entry = self.entries.get_mut(node.index())?;
         if incarnation.is_some() && entry.incarnation == incarnation {

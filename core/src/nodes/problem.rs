@@ -171,7 +171,7 @@ impl fmt::Display for Problem {
             Self::NeedsInfo(words) => {
                 write!(
                     f,
-                    "the restart check needs INFO, and has to be off here: {words}"
+                    "the restart check needs INFO ({words}): allow INFO, or turn the check off"
                 )
             }
         }

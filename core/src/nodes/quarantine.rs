@@ -98,7 +98,7 @@ pub(crate) fn young_for(uptime: Duration, max_ttl: Ttl, drift: Drift) -> Duratio
     }
 }
 
-/// The clock from which a server takes the time of its start may be late by one tick of the kernel (`time(2)` on Linux).
+/// A server reads its start time from `time(2)`. On Linux, that clock may lag by one kernel tick.
 const TICK: Duration = Duration::from_millis(10);
 
 /// The key that shows that a node is armed. It is in the database of the locks.

@@ -100,8 +100,8 @@ impl ServerInfo {
     }
 }
 
-/// How long the server has been up, from the start of the second in which it was started, because it counts whole seconds of its
-/// clock. If the clock was set back, this can be negative; then the server counts as just started.
+/// The uptime of the server. The server rounds its start time down to a whole second. A clock that was set back can make the
+/// uptime negative; then the server counts as just started.
 fn uptime(info: &[u8], server_us: u64) -> Option<Duration> {
     let seconds: i64 = number(info, b"uptime_in_seconds")?;
     let seconds = u64::try_from(seconds).unwrap_or(0);

@@ -106,7 +106,7 @@ impl Nodes {
             (RestartCheck::Strict, _, Some(_)) => self.ask_to_arm(node, false, commands),
             (RestartCheck::Strict | RestartCheck::Uptime, _, _) => {
                 let error = info.refusal.as_ref();
-                let words = "its answer does not tell one start of the server from another";
+                let words = "its reply lacks the uptime or the run id";
                 let words = error.map_or(words, |error| error.message());
                 self.set_trust(node, Trust::Refused(Problem::NeedsInfo(words.into())));
             }

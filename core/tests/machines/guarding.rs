@@ -123,8 +123,7 @@ fn a_server_that_hides_its_age_is_refused_for_good() {
         world.ready_with(0, ServerInfo::default());
         let problem = world.set.problem(node(0)).unwrap();
         assert!(problem.is_permanent(), "{problem}");
-        let words =
-            "the restart check needs INFO, and has to be off here: its answer does not tell";
+        let words = "the restart check needs INFO (its reply lacks";
         assert!(problem.to_string().starts_with(words), "{problem}");
         world.acquire(Wait::Forever);
         assert_eq!(failure(world.event()).reason, AcquireFailure::Rejected);

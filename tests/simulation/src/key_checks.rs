@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use quorlock_embedded::Look;
+use quorlock_embedded::KeyValue;
 
 use super::invariant::{Checked, Invariant};
 use super::plan::Clock;
@@ -15,8 +15,8 @@ pub(super) struct KeyStep<'a> {
     pub(super) request: &'a Request,
     pub(super) key: usize,
     pub(super) own: OwnerName,
-    pub(super) before: Option<&'a Look>,
-    pub(super) after: Option<&'a Look>,
+    pub(super) before: Option<&'a KeyValue>,
+    pub(super) after: Option<&'a KeyValue>,
     /// The node's clock, in milliseconds.
     pub(super) now_ms: i64,
     /// The longest lease, in milliseconds.
@@ -27,8 +27,8 @@ impl KeyStep<'_> {
     pub(super) fn check(&self) -> Checked {
         let (key, own) = (self.key, self.own);
         let giver = self.request.giver;
-        let is_own = |look: &Look| owner(look) == Some(own);
-        let is_given = |look: &Look| giver.is_some() && owner(look) == giver;
+        let is_own = |look: &KeyValue| owner(look) == Some(own);
+        let is_given = |look: &KeyValue| giver.is_some() && owner(look) == giver;
         let label = self.request.label();
         let broken = match (self.request.ask, self.before, self.after) {
             (_, Some(other), after)
@@ -92,8 +92,8 @@ impl KeyStep<'_> {
 pub(super) fn check_all(
     request: &Request,
     code: Option<i64>,
-    before: &[Option<Look>],
-    after: &[Option<Look>],
+    before: &[Option<KeyValue>],
+    after: &[Option<KeyValue>],
 ) -> Checked {
     let (Some((_, own)), Some((_, other))) = (request.lock, request.with) else {
         return Ok(());
@@ -102,7 +102,7 @@ pub(super) fn check_all(
         // two locks, checked one by one
         return Ok(());
     }
-    let is_own = |look: &Option<Look>| look.as_ref().and_then(owner) == Some(own);
+    let is_own = |look: &Option<KeyValue>| look.as_ref().and_then(owner) == Some(own);
     let right = match (request.ask, code) {
         (Ask::Acquire { .. } | Ask::Extend, Some(1)) => after.iter().all(is_own),
         (Ask::Release, Some(_)) => !after.iter().any(is_own),
@@ -150,15 +150,15 @@ mod key_step_tests {
     }
 
     /// The key of a client's first round. It expires in this many milliseconds.
-    fn key(life: usize, left: Option<i64>) -> Look {
-        Look {
+    fn key(life: usize, left: Option<i64>) -> KeyValue {
+        KeyValue {
             value: Some(format!("{life:032x}-{:016x}", 1).into()),
             expires: left.map(|left| NOW + left),
         }
     }
 
     /// The invariant that client 1 violates with a request that changes a key from `before` to `after`.
-    fn broken(ask: Ask, before: Option<&Look>, after: Option<&Look>) -> Option<Invariant> {
+    fn broken(ask: Ask, before: Option<&KeyValue>, after: Option<&KeyValue>) -> Option<Invariant> {
         let request = Request {
             len: 0,
             with: None,
@@ -240,8 +240,8 @@ mod all_step_tests {
     const OWNER: OwnerName = OwnerName { life: 1, round: 1 };
 
     /// Keys as letters: `m` belongs to the client, `a` to another owner, `f` is free.
-    fn keys(letters: &str) -> Vec<Option<Look>> {
-        let look = |life: usize| Look {
+    fn keys(letters: &str) -> Vec<Option<KeyValue>> {
+        let look = |life: usize| KeyValue {
             value: Some(format!("{life:032x}-{:016x}", 1).into()),
             expires: Some(1),
         };

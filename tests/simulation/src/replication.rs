@@ -227,7 +227,7 @@ impl Server {
 
     /// A replica has confirmed this offset.
     pub(super) fn hear(&mut self, replica: usize, offset: Offset) {
-        self.node.handle_heard(replica, offset);
+        self.node.handle_replica_ack(replica, offset);
     }
 
     /// The next connection whose `WAIT` is over, by its number.

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_core::RestartCheck;
 use quorlock_core::server::{ARMED_KEY, script};
 use quorlock_embedded::{
-    ConnectionId, Incarnation, Look, Node, Offset, Progress, ServerTime, StoredKeys,
+    ConnectionId, Incarnation, KeyValue, Node, Offset, Progress, ServerTime, StoredKeys,
 };
 use quorlock_resp::encode;
 
@@ -250,7 +250,13 @@ impl Server {
     }
 
     /// A request has changed a key.
-    fn change(&mut self, now: u64, request: &Request, key: usize, after: Option<&Look>) -> Change {
+    fn change(
+        &mut self,
+        now: u64,
+        request: &Request,
+        key: usize,
+        after: Option<&KeyValue>,
+    ) -> Change {
         let held = after.and_then(|after| Some((after, owner(after)?)));
         held.map_or(Change::Freed, |(after, owner)| {
             let lease_ms = request.lease_ms;
@@ -271,7 +277,7 @@ impl Server {
     }
 
     /// When a key expires, in true time.
-    fn end(&self, now: u64, time: ServerTime, look: &Look) -> u64 {
+    fn end(&self, now: u64, time: ServerTime, look: &KeyValue) -> u64 {
         let left_ms = look
             .expires
             .map_or(i64::MAX, |end| end + 1 - time.as_millis());
@@ -352,7 +358,7 @@ impl Server {
 }
 
 /// The owner in a key, if it is the key of a lock.
-pub(super) fn owner(look: &Look) -> Option<OwnerName> {
+pub(super) fn owner(look: &KeyValue) -> Option<OwnerName> {
     OwnerName::parse(look.value.as_ref()?)
 }
 

@@ -17,9 +17,9 @@
 //! Other systems have no such adoption. There, only the command and its process group are ended, and `quorlock` does not
 //! wait for processes that the command leaves running.
 
-mod family;
 mod link;
 mod process;
+mod tree;
 mod witness;
 
 use core::time::Duration;
@@ -84,14 +84,14 @@ impl Keeper {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let (ours, its) = UnixStream::pair()?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
-        let [job, session] = family::own_group_and_session();
+        let [job, session] = tree::own_group_and_session();
         let job = job.filter(|_| in_terminal);
         let mut command = helper(KEEPER, "lock-keeper")?;
         if let Some(job) = job {
             command.arg(job.to_string());
         }
-        // Without a shell that could continue this job, Ctrl-Z must not stop it. The kernel would take a keeper in another group for
-        // such a shell.
+        // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper stays in
+        // its group.
         if job.is_none() || job != session {
             command.process_group(0);
         }
@@ -142,7 +142,7 @@ impl Keeper {
     pub(crate) async fn kill_what_it_left(&mut self, report: &Report) {
         let mut is_reported = false;
         while self.tend_children() {
-            if let Some(pid) = family::kill_descendants(None)
+            if let Some(pid) = tree::kill_descendants(None)
                 && !is_reported
             {
                 is_reported = true;

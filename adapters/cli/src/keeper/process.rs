@@ -12,8 +12,8 @@ use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
 };
 
-use super::family::{Family, descendants};
 use super::link::{Assignment, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
+use super::tree::{ProcessTree, descendants};
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
@@ -56,14 +56,14 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
-    // The command does not get the signals that have come until now. `quorlock` passes them on. If we forgot them after the start, the
-    // command could get a signal twice.
+    // The command does not get the signals that have come until now. `quorlock` passes them on. The keeper clears them before
+    // it starts the command. Otherwise the command could get a signal twice.
     signals.take().for_each(drop);
     if witness.as_mut().is_some_and(|it| it.forget().is_err()) {
         witness.take().iter().for_each(Witness::dismiss);
     }
-    let family = match Family::start(&job, &stdin, terminal_job) {
-        Ok(family) => family,
+    let tree = match ProcessTree::start(&job, &stdin, terminal_job) {
+        Ok(tree) => tree,
         Err(error) => {
             let number = error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error());
             return orders
@@ -83,7 +83,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let mut keeper = Supervision {
         deadline: job.deadline,
         job,
-        family,
+        tree,
         command: CommandState::Running,
         announce: None,
         quorlock: getppid(),
@@ -128,7 +128,7 @@ enum Reason {
 #[derive(Debug)]
 struct Supervision {
     job: Assignment,
-    family: Family,
+    tree: ProcessTree,
     command: CommandState,
     /// When to report that the command has left processes running.
     announce: Option<Moment>,
@@ -200,7 +200,7 @@ impl Supervision {
     fn look_at_children(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
-                Ok(Some((pid, status))) if pid == self.family.command => {
+                Ok(Some((pid, status))) if pid == self.tree.command => {
                     if status.stopped() {
                         self.command = CommandState::Stopped;
                         self.stop_or_continue_quorlock(Signal::TSTP);
@@ -230,7 +230,7 @@ impl Supervision {
                 Err(_) => return false,
             }
         }
-        if !self.family.command_has_ended {
+        if !self.tree.command_has_ended {
             return true;
         }
         let left = self.left_running();
@@ -249,7 +249,7 @@ impl Supervision {
     /// terminal signals both, but a program may also stop itself.
     fn stop_or_continue_quorlock(&self, signal: Signal) {
         if let Some(quorlock) = self.quorlock
-            && self.family.terminal_job.is_some()
+            && self.tree.terminal_job.is_some()
         {
             let _ = kill_process(quorlock, signal);
         }
@@ -257,7 +257,7 @@ impl Supervision {
 
     fn command_ended(&mut self, status: WaitStatus) {
         self.command = CommandState::Ended(status);
-        self.family.command_has_ended = true;
+        self.tree.command_has_ended = true;
         if status.signaled() {
             // a signal that kills a script must also end its steps
             self.end(self.job.kill_after);
@@ -280,9 +280,9 @@ impl Supervision {
     }
 
     fn terminate(&self) {
-        self.family.signal_all(Signal::TERM);
+        self.tree.signal_all(Signal::TERM);
         // a stopped process handles `SIGTERM` only after it continues
-        self.family.signal_all(Signal::CONT);
+        self.tree.signal_all(Signal::CONT);
     }
 
     /// Sends the signals that are due. Returns when to call this again.
@@ -313,7 +313,7 @@ impl Supervision {
                 self.terminate();
                 next = kill;
             } else {
-                if let Some(pid) = self.family.kill()
+                if let Some(pid) = self.tree.kill()
                     && !self.told_unkillable
                 {
                     self.told_unkillable = true;
@@ -372,7 +372,7 @@ impl Supervision {
         let got = self.got.remove(&signal.as_raw());
         if signal == Signal::CONT {
             if matches!(self.command, CommandState::Stopped) {
-                self.family.signal_all(signal);
+                self.tree.signal_all(signal);
             }
         } else if let Some(witness) = &mut self.witness {
             witness.ask(signal);
@@ -385,9 +385,9 @@ impl Supervision {
         match signal {
             // a terminal also sends these to all steps of a script
             Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM => {
-                self.family.signal_group(signal);
+                self.tree.signal_group(signal);
             }
-            _ => self.family.signal_command(signal),
+            _ => self.tree.signal_command(signal),
         }
     }
 

@@ -103,7 +103,11 @@ fn without_it_a_node_sits_out_the_longest_lease() {
     // the node is armed now, so `--bootstrap` no longer applies
     let armed = arm(&fleet.urls(), &["--max-ttl", "1s", "--bootstrap"]);
     assert_eq!(armed.code(), 75, "{}", armed.stdout);
-    assert!(armed.stdout.contains("does not apply"), "{}", armed.stdout);
+    assert!(
+        armed.stdout.contains("can't end a quarantine"),
+        "{}",
+        armed.stdout
+    );
     thread::sleep(Duration::from_millis(1_100));
     let armed = arm(&fleet.urls(), &options);
     assert_eq!(

@@ -24,7 +24,7 @@ const ADOPTS: bool = cfg!(target_os = "linux");
 
 /// The command and its descendants.
 #[derive(Debug)]
-pub(super) struct Family {
+pub(super) struct ProcessTree {
     pub(super) command: Pid,
     /// After the command has ended, its process id may belong to another process.
     pub(super) command_has_ended: bool,
@@ -33,7 +33,7 @@ pub(super) struct Family {
     pub(super) terminal_job: Option<Pid>,
 }
 
-impl Family {
+impl ProcessTree {
     /// Starts the command.
     ///
     /// In a terminal, the command joins the shell's job. Only there can it read from the terminal and get Ctrl-C and Ctrl-Z.
@@ -213,7 +213,7 @@ pub(super) fn own_group_and_session() -> [Option<Pid>; 2] {
     if !cfg!(target_os = "linux") {
         return [Some(getpgrp()), getsid(None).ok()];
     }
-    // `getpgrp` and `getsid` can't say that they are not in our namespace
+    // `getpgrp` and `getsid` can't report a group or session outside our PID namespace
     match numbers("self") {
         Some([Some(pid), _, group, session]) if pid == getpid() => [group, session],
         _ => [None, None],
