@@ -169,8 +169,11 @@ impl<'a> UrlParts<'a> {
             Some((credentials, rest)) => (Some(credentials), rest),
             None => (None, text),
         };
-        let names = ["?pass=", "?password=", "?sentinel"];
-        let in_query = |it: &str| names.iter().any(|name| it.contains(name));
+        let names = ["pass=", "password=", "sentinel"];
+        let in_query = |it: &str| {
+            let is_secret = |part: &str| names.iter().any(|name| part.starts_with(name));
+            it.split(['?', '&']).skip(1).any(is_secret)
+        };
         if credentials.is_some_and(in_query) {
             return Err(UrlFault::QueryAt);
         }
@@ -472,7 +475,7 @@ pub(crate) fn redacted(url: &str) -> String {
     let (credentials, rest) = match rest.rsplit_once('@') {
         // the path of a socket comes first, and may have an `@`
         _ if scheme == "unix" && rest.starts_with('/') => ("", rest),
-        Some((before, _)) if before.contains('?') && before.contains('=') => ("***", ""),
+        Some((before, _)) if before.contains(['?', '&']) && before.contains('=') => ("***", ""),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
     };

@@ -187,6 +187,14 @@ fn bad_urls_are_named_and_passwords_are_not() {
             "redis://h:1?password=sec@secret",
             "write `@` in a query as %40",
         ),
+        (
+            "redis://h:1?db=1&password=sec@secret",
+            "write `@` in a query as %40",
+        ),
+        (
+            "redis://h:1&password=sec@secret",
+            "write `@` in a query as %40",
+        ),
         ("redis://:pa?secret", "from 1 to 65535"),
         ("unix:///s?user=u", "a user name but no password"),
         ("", "host is missing"),
