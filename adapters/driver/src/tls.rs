@@ -93,7 +93,15 @@ impl Tls {
     pub fn identity(mut self, certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
         self.identity = Some(Arc::new((certificates(certificate)?, key)));
-        self.changed()
+        // checks the identity without the authorities of the system: there may be none, and `ca` may follow
+        let roots = Some(Arc::new(RootCertStore::empty()));
+        Self {
+            roots,
+            ..self.clone()
+        }
+        .changed()?;
+        self.config = Arc::default();
+        Ok(self)
     }
 
     /// The name that the certificates of the servers must have, instead of the host in the URL.

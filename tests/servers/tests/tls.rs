@@ -10,6 +10,8 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
+use std::env;
+use std::process::Command;
 use std::sync::Arc;
 
 use futures_lite::future::{self, block_on};
@@ -257,6 +259,26 @@ fn each_wrong_setting_is_named() {
         tls,
     );
     assert!(block_on(client.ready(SOON)).is_ok());
+}
+
+/// The test runs itself again, in a process that finds no authorities of the system.
+#[test]
+fn an_identity_needs_no_authorities_of_the_system() {
+    if env::var_os("SSL_CERT_FILE").is_none_or(|file| file != "/dev/null") {
+        let status = Command::new(env::current_exe().unwrap())
+            .arg("an_identity_needs_no_authorities_of_the_system")
+            .env("SSL_CERT_FILE", "/dev/null")
+            .env_remove("SSL_CERT_DIR")
+            .status();
+        return assert!(status.unwrap().success());
+    }
+    let [own, other] = [None, None].map(Certificates::new);
+    let identity = |key: &[u8]| Tls::new().identity(&own.read("client.pem"), key);
+    identity(&own.read("client.key"))
+        .unwrap()
+        .ca(&own.read("ca.pem"))
+        .unwrap();
+    identity(&other.read("client.key")).unwrap_err();
 }
 
 /// A process that is killed does not end its TLS connections in the proper way.
