@@ -138,7 +138,7 @@ impl BlockingClient {
 pub struct BlockingRequest(quorlock_tokio::Request);
 
 impl BlockingRequest {
-    /// Sets the length of the lease (default 10 s). If this process dies, the lock is free after this time.
+    /// Sets the length of the lease (default 10 s, at most `max_ttl`). If this process dies, the lock is free after this time.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }

@@ -41,12 +41,12 @@ pub struct Request {
 }
 
 impl Request {
-    pub(crate) const fn new(handle: Arc<Handle>, keys: Result<Keys, KeysError>) -> Self {
+    pub(crate) fn new(handle: Arc<Handle>, keys: Result<Keys, KeysError>) -> Self {
         Self {
+            ttl: DEFAULT_TTL.min(handle.state.max_ttl),
             handle,
             keys,
             shard: None,
-            ttl: DEFAULT_TTL,
             auto_extend: true,
             adopts: None,
             fairness: None,
@@ -59,8 +59,8 @@ impl Request {
         self
     }
 
-    /// Sets the length of the lease, in whole milliseconds (default 10 s). If this process dies, the lock is free after this
-    /// time.
+    /// Sets the length of the lease, in whole milliseconds (default 10 s, or [`max_ttl`](crate::Builder::max_ttl) if that is
+    /// shorter). If this process dies, the lock is free after this time.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self

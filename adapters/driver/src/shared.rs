@@ -73,6 +73,7 @@ pub(crate) struct ClientState {
     names: Mutex<AllNames>,
     /// How long before the end of validity a holder is told that its lock is lost.
     pub(crate) lost_notice: Duration,
+    pub(crate) max_ttl: Duration,
     /// Set when the client is closed or its task has ended.
     pub(crate) closed: Arc<Watched<Option<Closed>>>,
     pub(crate) node_changes: Arc<Watched<NodeChanges>>,
@@ -118,6 +119,7 @@ impl ClientState {
             provider: None,
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
+            max_ttl: config.max_ttl.as_duration(),
             closed: Arc::new(Watched::new(None)),
             node_changes: Arc::default(),
             connections: Mutex::new(connections),
