@@ -216,6 +216,8 @@ impl Builder {
 
     /// Sets the name of this client in the `CLIENT LIST` of the servers (default `quorlock`). The client appends `@` and eight
     /// hex digits. Its owner texts begin with the same digits, so `quorlock list` can show who holds a lock.
+    ///
+    /// Servers accept only visible ASCII characters, so spaces and all others become `_`.
     #[must_use]
     pub fn client_name(mut self, name: impl Into<String>) -> Self {
         self.client_name = Some(name.into());
@@ -249,6 +251,7 @@ impl Builder {
         let id: [u8; 16] = random()?;
         config.client_id = ClientId::from_random(id);
         let name = self.client_name.as_deref().unwrap_or("quorlock");
+        let name = name.replace(|it: char| !it.is_ascii_graphic(), "_");
         let name = format!("{name}@{:08x}", u128::from_be_bytes(id) >> 96);
         config.seed = u64::from_ne_bytes(random()?);
         let connections = self.nodes.iter();
