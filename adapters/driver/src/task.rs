@@ -140,6 +140,7 @@ impl Driver {
         let client_tls = &self.client.cluster_tls;
         let mut shared = self.client.lock();
         let now = self.client.now();
+        let knew_all_slots = shared.core.knows_all_slots();
         for connection in &mut *connections {
             let Some(conn) = connection.conn else {
                 continue;
@@ -199,6 +200,11 @@ impl Driver {
         };
         if self.client.is_cluster && !effects.connections.is_empty() {
             self.client.learn_names(&shared.core);
+        }
+        if shared.core.knows_all_slots() != knew_all_slots {
+            // the core has no event for this, and `ready` waits for it
+            let changes = &self.client.node_changes;
+            changes.update(&mut effects.wakers, |it| it.count += 1);
         }
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();

@@ -88,6 +88,8 @@ fn before_two_zeros(crc: u16) -> u16 {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SlotMap {
     owners: Vec<Option<NodeId>>,
+    /// How many slots have an owner.
+    assigned: usize,
 }
 
 impl SlotMap {
@@ -95,6 +97,7 @@ impl SlotMap {
     pub(crate) fn new() -> Self {
         Self {
             owners: vec![None; usize::from(HashSlot::COUNT)],
+            assigned: 0,
         }
     }
 
@@ -118,7 +121,7 @@ impl SlotMap {
     pub(crate) fn assign(&mut self, first: HashSlot, last: HashSlot, node: NodeId) {
         let range = usize::from(first.number())..=usize::from(last.number());
         for owner in self.owners.get_mut(range).into_iter().flatten() {
-            *owner = Some(node);
+            self.assigned += usize::from(owner.replace(node).is_none());
         }
     }
 
@@ -129,7 +132,7 @@ impl SlotMap {
 
     /// Whether each slot has an owner.
     pub(crate) fn is_whole(&self) -> bool {
-        self.owners.iter().all(Option::is_some)
+        self.assigned == self.owners.len()
     }
 }
 
