@@ -154,7 +154,7 @@ fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
 
 /// Reads a message. Returns the new address, if it is about this primary.
 fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelError> {
-    // The user may not subscribe. Then the new address is only found after the connection to the primary has ended.
+    // The user may not subscribe. Then the new address is only found by asking again.
     if let Value::Error(_) = reply {
         return Ok(None);
     }

@@ -22,6 +22,9 @@ const PATIENCE: Duration = Duration::from_millis(800);
 /// If no sentinel has answered, they are asked again after this time.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// After this time without news, the client asks its sentinel again on a new connection. A firewall may have forgotten the old one.
+const QUIET: Duration = Duration::from_secs(10);
+
 /// The size of one read. An answer has a few hundred bytes.
 const CHUNK: usize = 1_024;
 
@@ -54,6 +57,7 @@ impl fmt::Display for Sentinels {
 
 /// A connection to a sentinel that has named the address of the primary, and will report a new one.
 pub(crate) struct SentinelConnection {
+    address: Address,
     stream: Box<dyn Stream>,
     sentinel: Sentinel,
     input: BytesMut,
@@ -110,6 +114,7 @@ impl Sentinels {
         let mut input = BytesMut::new();
         let primary = poll_fn(|cx| poll_said(cx, &mut *stream, &mut sentinel, &mut input)).await?;
         Ok(SentinelConnection {
+            address: address.clone(),
             stream,
             sentinel,
             input,
@@ -150,12 +155,21 @@ pub(crate) async fn moved(
     mut watch: SentinelConnection,
 ) -> Endpoint {
     loop {
-        if let Ok(other) = watch.other().await {
-            return other;
-        }
-        // a sentinel may end each connection at once
-        runtime.timer(runtime.now() + PAUSE).await;
-        let next = sentinels.find_at_last(&*runtime).await;
+        let again = match within(&*runtime, QUIET, watch.other()).await {
+            Ok(other) => return other,
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                let answer = sentinels.ask(&*runtime, &watch.address);
+                within(&*runtime, PATIENCE, answer).await.ok()
+            }
+            Err(_) => None,
+        };
+        let next = if let Some(next) = again {
+            next
+        } else {
+            // a sentinel may end each connection at once
+            runtime.timer(runtime.now() + PAUSE).await;
+            sentinels.find_at_last(&*runtime).await
+        };
         if next.primary != watch.primary {
             return next.primary;
         }
