@@ -13,7 +13,7 @@ use bytes::{Buf, BytesMut};
 use quorlock_core::{Conn, Credentials, Endpoint, Output};
 
 use crate::login::{Login, Provider};
-use crate::runtime::{Runtime, Stream};
+use crate::runtime::{Runtime, Stream, within};
 use crate::sentinels::moved;
 use crate::target::Target;
 
@@ -31,6 +31,9 @@ const OUTPUT_FULL: usize = 64 * 1024;
 
 /// The shortest pause between two requests for new credentials.
 const LOGIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// A request for new credentials has failed if it takes longer than this.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The upper limit for [`Login::renew_after`].
 const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
@@ -245,7 +248,7 @@ impl Transport {
             self.renewing = Some(Box::pin(async move {
                 loop {
                     runtime.timer(runtime.now() + pause).await;
-                    if let Ok(login) = provider.login().await {
+                    if let Ok(login) = within(&*runtime, LOGIN_PATIENCE, provider.login()).await {
                         return login;
                     }
                     pause = LOGIN_PAUSE;
