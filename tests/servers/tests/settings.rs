@@ -1,0 +1,118 @@
+//! Clients work with settings and deployments that differ a little from the usual ones.
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use core::future::pending;
+use core::sync::atomic::{AtomicUsize, Ordering};
+use core::time::Duration;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Instant;
+
+use futures_lite::future::block_on;
+use quorlock_driver::{Builder, Credentials, Login, RestartCheck, Ttl};
+use quorlock_tests::connection::{Connection, keys};
+use quorlock_tests::ports;
+use quorlock_tests::servers::{Options, Server};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+fn builder() -> Builder {
+    quorlock_tokio::builder().restart_check(RestartCheck::Off)
+}
+
+#[test]
+fn the_default_lease_is_not_longer_than_max_ttl() {
+    let server = Server::start(&Options::new());
+    let builder = builder().max_ttl(Ttl::from_millis(5_000));
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let guard = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap();
+    assert_eq!(guard.ttl(), Duration::from_secs(5));
+}
+
+#[test]
+fn the_name_of_a_client_may_have_spaces() {
+    let server = Server::start(&Options::new());
+    let builder = builder().client_name("my café");
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    block_on(client.ready(PATIENCE)).unwrap();
+    let clients = Connection::to(&server).call(&["CLIENT", "LIST"]);
+    assert!(clients.value().as_str().unwrap().contains("name=my_caf_@"));
+}
+
+/// The map of slots names no new node, so no node changes after it.
+#[test]
+fn a_cluster_with_one_primary_is_ready_at_once() {
+    let options = Options::new()
+        .with_line("cluster-enabled yes")
+        .with_line(format!("cluster-port {}", ports::free()));
+    let server = Server::start(&options);
+    let client = builder().cluster([server.url()]).unwrap().build().unwrap();
+    let began = Instant::now();
+    thread::scope(|scope| {
+        let ready = scope.spawn(|| block_on(client.ready(PATIENCE)));
+        thread::sleep(Duration::from_millis(100));
+        Connection::to(&server).order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+        ready.join().unwrap().unwrap();
+    });
+    assert!(began.elapsed() < PATIENCE / 2);
+}
+
+/// A firewall has forgotten the connection to the sentinel, so the client gets no message about the failover.
+#[test]
+fn a_client_follows_a_failover_that_it_was_not_told_of() {
+    let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
+    let sentinel = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("redis+sentinel://{}/orders", sentinel.local_addr().unwrap());
+    let (mut port, new_port) = (old.port(), new.port());
+    thread::spawn(move || {
+        let mut open = Vec::new();
+        for mut stream in sentinel.incoming().map_while(Result::ok).take(100) {
+            stream.read_exact(&mut [0]).unwrap();
+            let digits = port.to_string().len();
+            write!(stream, "*2\r\n$9\r\n127.0.0.1\r\n${digits}\r\n{port}\r\n").unwrap();
+            open.push(stream);
+            port = new_port;
+        }
+    });
+    let client = builder().nodes([url]).unwrap().build().unwrap();
+    let began = Instant::now();
+    loop {
+        let _guard = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap();
+        if keys(&new) == ["key"] {
+            break;
+        }
+        assert!(
+            began.elapsed() < PATIENCE,
+            "the client still uses the old primary"
+        );
+        thread::sleep(Duration::from_millis(200));
+    }
+}
+
+#[test]
+fn a_request_for_credentials_that_hangs_is_repeated() {
+    let server = Server::start(&Options::new().with_password("s3cret"));
+    let (calls, (called, call)) = (AtomicUsize::new(0), mpsc::channel());
+    let builder = builder().logins(move || {
+        let hangs = calls.fetch_add(1, Ordering::Relaxed) == 1;
+        called.send(()).ok();
+        async move {
+            if hangs {
+                pending::<()>().await;
+            }
+            Ok(Login {
+                credentials: Credentials {
+                    username: None,
+                    password: "s3cret".to_owned(),
+                },
+                renew_after: Some(Duration::ZERO),
+            })
+        }
+    });
+    let _client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    for _ in 0..3 {
+        call.recv_timeout(PATIENCE).unwrap();
+    }
+}
