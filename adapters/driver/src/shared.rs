@@ -286,8 +286,11 @@ impl ClientState {
         let Some(waker) = shared.waker.clone() else {
             return Some(true);
         };
+        // if a buffer is full, more bytes may wait in the core
+        let mut has_taken_all = true;
         for connection in connections.iter_mut() {
             if let Some(conn) = connection.conn {
+                has_taken_all &= connection.takes_output() || connection.is_sent();
                 let sink = |bytes: &[u8]| Ok::<_, Infallible>(connection.take_output(conn, bytes));
                 let Ok(()) = shared.core.write(conn, sink);
             }
@@ -297,7 +300,7 @@ impl ClientState {
         for connection in connections.iter_mut() {
             connection.send(&mut cx);
         }
-        Some(connections.iter().all(Transport::is_sent))
+        Some(has_taken_all && connections.iter().all(Transport::is_sent))
     }
 
     /// Blocks the thread until everything is sent, but not longer than `patience`.
