@@ -4,7 +4,6 @@
 //! The forms come from the registrations of `redis` and `rediss` at IANA and, for `unix://`, from the Redis clients for
 //! Python and Rust.
 
-use core::fmt;
 use core::net::Ipv6Addr;
 use core::str::FromStr;
 use std::path::PathBuf;
@@ -214,7 +213,8 @@ impl<'a> UrlParts<'a> {
 }
 
 /// A URL that is not valid. The text of this error contains the URL without its password.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{url}: {fault}")]
 pub struct UrlError {
     url: String,
     fault: UrlFault,
@@ -227,14 +227,6 @@ impl UrlError {
         &self.fault
     }
 }
-
-impl fmt::Display for UrlError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.url, self.fault)
-    }
-}
-
-impl core::error::Error for UrlError {}
 
 /// What is wrong with a node URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,5 @@
 //! TLS over the streams of any runtime, with rustls.
 
-use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
@@ -234,20 +233,10 @@ fn explained(error: io::Error) -> io::Error {
         }
         _ => return error,
     };
-    io::Error::other(Explained(words, cause.clone()))
+    io::Error::other(format!(
+        "no TLS connection to the server: {words} ({cause})"
+    ))
 }
-
-#[derive(Debug)]
-struct Explained(&'static str, Error);
-
-impl fmt::Display for Explained {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(words, cause) = self;
-        write!(f, "no TLS connection to the server: {words} ({cause})")
-    }
-}
-
-impl core::error::Error for Explained {}
 
 /// The stream of a runtime, with the interface that rustls needs.
 struct Plain(Box<dyn Stream>);

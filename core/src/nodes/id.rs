@@ -224,15 +224,6 @@ impl Iterator for NodeSetIter {
     }
 }
 
-impl DoubleEndedIterator for NodeSetIter {
-    fn next_back(&mut self) -> Option<NodeId> {
-        let last = u64::BITS.checked_sub(self.0.0.leading_zeros() + 1)?;
-        let node = NodeId::new(last as usize)?;
-        self.0.remove(node);
-        Some(node)
-    }
-}
-
 impl ExactSizeIterator for NodeSetIter {}
 
 #[cfg(test)]
@@ -246,18 +237,5 @@ mod tests {
             assert_eq!(nodes.size_hint(), (left, Some(left)));
             assert_eq!(nodes.next().is_some(), left > 0);
         }
-    }
-
-    #[test]
-    fn nodes_are_walked_from_both_ends() {
-        let mut nodes = NodeSet::first(64);
-        for node in (3..63).filter_map(NodeId::new) {
-            nodes.remove(node);
-        }
-        let mut walk = nodes.iter().map(NodeId::index);
-        assert_eq!(walk.next_back(), Some(63));
-        assert_eq!(walk.next(), Some(0));
-        assert!(walk.by_ref().rev().eq([2, 1]));
-        assert_eq!(walk.next_back(), None);
     }
 }
