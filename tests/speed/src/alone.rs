@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use quorlock_driver::Fencing;
 use quorlock_tests::servers::{Fleet, Server};
 
 use crate::Effort;
@@ -11,8 +12,9 @@ use crate::figures::{p50_and_p99, table};
 use crate::raw;
 use crate::subject::{Subject, urls};
 
-const SUBJECTS: [Subject; 4] = [
+const SUBJECTS: [Subject; 5] = [
     Subject::Tokio,
+    Subject::TokioShared,
     Subject::TokioUnfenced,
     Subject::Smol,
     Subject::Rslock,
@@ -20,16 +22,21 @@ const SUBJECTS: [Subject; 4] = [
 
 /// A table of the time from the request to the grant.
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
-    let commands = Commands::plain(fleet);
+    let commands = [
+        Commands::plain(fleet),
+        Commands::of_quorlock(fleet, Fencing::On),
+    ];
     let mut rows = Vec::new();
     let scenes = effort.nodes.iter().map(|nodes| (&fleet[..*nodes], None));
     for (nodes, frozen) in scenes.chain([(&fleet[..], fleet.last())]) {
-        let mut took = vec![Vec::new(); 1 + SUBJECTS.len()];
+        let mut took = vec![Vec::new(); 2 + SUBJECTS.len()];
         for _ in 0..effort.rounds {
             if frozen.is_none() {
-                took[0].extend(raw::round_trips(nodes, &commands, effort.span));
+                for (commands, took) in commands.iter().zip(&mut took) {
+                    took.extend(raw::round_trips(nodes, commands, effort.span));
+                }
             }
-            for (subject, took) in SUBJECTS.iter().zip(&mut took[1..]) {
+            for (subject, took) in SUBJECTS.iter().zip(&mut took[2..]) {
                 took.extend(acquires(*subject, nodes, frozen, effort.span));
             }
         }
@@ -37,7 +44,11 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         rows.push(row(name, &took));
     }
     let names = SUBJECTS.map(Subject::name);
-    let heads = [&["nodes", "raw round trip"][..], &names].concat();
+    let heads = [
+        &["nodes", "raw round trip", "with our commands"][..],
+        &names,
+    ]
+    .concat();
     format!(
         "Milliseconds until a free lock is granted, median / 99th percentile:\n\n{}",
         table(&heads, &rows)

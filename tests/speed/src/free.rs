@@ -29,6 +29,7 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     ];
     for subject in [
         Subject::Tokio,
+        Subject::TokioThreads,
         Subject::TokioUnfenced,
         Subject::Smol,
         Subject::SmolUnfenced,

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use quorlock_driver::{Builder, Client, Fairness, Fencing, Guard, RestartCheck};
 use quorlock_tests::servers::Server;
+use quorlock_tokio::TokioRuntime;
 use rslock::{LockGuard, LockManager};
 use smol::Executor;
 use tokio::task::JoinSet;
@@ -23,6 +24,10 @@ pub(crate) enum Subject {
     TokioUnfenced,
     /// With a queue over all clients.
     TokioFair,
+    /// The callers run on a thread for each core, as with `#[tokio::main]`. All other subjects have one thread for them.
+    TokioThreads,
+    /// The client has no thread of its own: it runs on that of its callers, as rslock does.
+    TokioShared,
     Smol,
     SmolUnfenced,
     /// The other library.
@@ -35,6 +40,8 @@ impl Subject {
             Self::Tokio => "tokio",
             Self::TokioUnfenced => "tokio, no fencing",
             Self::TokioFair => "tokio, fair",
+            Self::TokioThreads => "tokio, all cores",
+            Self::TokioShared => "tokio, one thread",
             Self::Smol => "smol",
             Self::SmolUnfenced => "smol, no fencing",
             Self::Rslock => "rslock",
@@ -54,7 +61,14 @@ impl Subject {
     pub(crate) fn start(self, urls: &[String]) -> (Runtime, Locks) {
         let runtime = match self {
             Self::Smol | Self::SmolUnfenced => Runtime::Smol(Arc::default()),
-            Self::Tokio | Self::TokioUnfenced | Self::TokioFair | Self::Rslock => {
+            Self::TokioThreads => {
+                Runtime::Tokio(tokio::runtime::Runtime::new().expect("a runtime"))
+            }
+            Self::Tokio
+            | Self::TokioShared
+            | Self::TokioUnfenced
+            | Self::TokioFair
+            | Self::Rslock => {
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
                     .build();
@@ -62,14 +76,19 @@ impl Subject {
             }
         };
         let quorlock = |builder| Locks::Quorlock(client(builder, urls));
-        let locks = match self {
-            Self::Tokio => quorlock(quorlock_tokio::builder()),
-            Self::TokioUnfenced => quorlock(quorlock_tokio::builder().fencing(Fencing::Off)),
-            Self::TokioFair => quorlock(quorlock_tokio::builder().fairness(Fairness::QUEUE)),
-            Self::Smol => quorlock(quorlock_smol::builder()),
-            Self::SmolUnfenced => quorlock(quorlock_smol::builder().fencing(Fencing::Off)),
-            Self::Rslock => Locks::Rslock(LockManager::new(urls.to_vec())),
-        };
+        let locks = runtime.block_on(async {
+            match self {
+                Self::TokioShared => {
+                    quorlock(Builder::new(|| Ok(Arc::new(TokioRuntime::current()?))))
+                }
+                Self::Tokio | Self::TokioThreads => quorlock(quorlock_tokio::builder()),
+                Self::TokioUnfenced => quorlock(quorlock_tokio::builder().fencing(Fencing::Off)),
+                Self::TokioFair => quorlock(quorlock_tokio::builder().fairness(Fairness::QUEUE)),
+                Self::Smol => quorlock(quorlock_smol::builder()),
+                Self::SmolUnfenced => quorlock(quorlock_smol::builder().fencing(Fencing::Off)),
+                Self::Rslock => Locks::Rslock(LockManager::new(urls.to_vec())),
+            }
+        });
         runtime.block_on(async { locks.acquire("warm").await.release().await });
         (runtime, locks)
     }
