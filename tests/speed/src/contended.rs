@@ -1,17 +1,16 @@
 //! How often does a key change its owner that tasks of several clients want?
 
 use core::time::Duration;
-use std::io::{self, BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Server};
-use rustix::time::{ClockId, clock_gettime};
 
 use crate::Effort;
 use crate::figures::{median, p50_and_p99, table};
+use crate::round::shared_clock;
 use crate::subject::{Locks, Subject};
 
 const SUBJECTS: [Subject; 4] = [
@@ -85,31 +84,21 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
 }
 
 fn compete(subject: Subject, nodes: &[Server], frozen: Option<&Server>, span: Duration) -> Owners {
-    let mut clients = [(); CLIENTS].map(|()| {
-        let mut command = subject.process("--compete", nodes);
-        let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut process = process.expect("this program again");
-        let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
-        lines
-            .next()
-            .and_then(Result::ok)
-            .expect("a client that is ready");
-        (process, lines)
-    });
+    let mut clients = [(); CLIENTS].map(|()| subject.child("--compete", nodes));
     frozen.inspect(|node| node.pause());
     let from = shared_clock() + WARM_UP;
     let until = (from + span).as_micros();
-    for (process, _) in &mut clients {
-        writeln!(process.stdin.take().expect("a pipe"), "{until}").expect("the start");
+    for worker in &mut clients {
+        writeln!(worker.input, "{until}").expect("the start");
     }
     let mut grants = Vec::new();
-    for (client, (mut process, lines)) in clients.into_iter().enumerate() {
-        for line in lines.map_while(Result::ok) {
+    for (client, mut worker) in clients.into_iter().enumerate() {
+        while let Some(line) = worker.line() {
             let (at, task) = line.split_once(' ').expect("two numbers");
             let at = Duration::from_micros(at.parse().expect("a time"));
             grants.push((at, client, task.parse().expect("a task")));
         }
-        assert!(process.wait().expect("a client").success());
+        worker.end();
     }
     frozen.inspect(|node| node.resume());
     // the last owner of a library may have left its lock there
@@ -124,7 +113,11 @@ fn compete(subject: Subject, nodes: &[Server], frozen: Option<&Server>, span: Du
 pub(crate) fn take_part(subject: Subject, urls: &[String]) {
     let (runtime, locks) = subject.start(urls);
     println!("ready");
-    let until = io::read_to_string(io::stdin()).expect("the start");
+    let until = io::stdin()
+        .lines()
+        .next()
+        .and_then(Result::ok)
+        .expect("the start");
     let until = Duration::from_micros(until.trim().parse().expect("a time"));
     let grants = Arc::default();
     let tasks = (0..TASKS).map(|task| want(locks.clone(), Arc::clone(&grants), task));
@@ -132,11 +125,6 @@ pub(crate) fn take_part(subject: Subject, urls: &[String]) {
     for (at, task) in grants.lock().expect("the grants").iter() {
         println!("{} {task}", at.as_micros());
     }
-}
-
-/// A time that all processes of the machine can compare.
-fn shared_clock() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Monotonic)).expect("no time is negative")
 }
 
 async fn want(locks: Locks, grants: Arc<Mutex<Vec<(Duration, usize)>>>, task: usize) {

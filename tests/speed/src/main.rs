@@ -55,7 +55,10 @@ struct Arguments {
     /// Competes for one key: the program calls itself with this.
     #[arg(long, hide = true)]
     compete: Option<Subject>,
-    /// The nodes for `hold` and `compete`.
+    /// Waits for a lock again and again: the program calls itself with this.
+    #[arg(long, hide = true)]
+    wait: Option<Subject>,
+    /// The nodes for `hold`, `compete` and `wait`.
     #[arg(long, num_args = 1.., hide = true)]
     urls: Vec<String>,
     /// Takes locks of nodes in memory: the program calls itself with this under valgrind.
@@ -100,6 +103,10 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(subject) = arguments.compete {
         contended::take_part(subject, &arguments.urls);
+        return ExitCode::SUCCESS;
+    }
+    if let Some(subject) = arguments.wait {
+        wake::wait(subject, &arguments.urls);
         return ExitCode::SUCCESS;
     }
     if let Some(subject) = arguments.hold {

@@ -48,6 +48,11 @@ impl Round {
     }
 }
 
+/// A time that all processes of the machine can compare.
+pub(crate) fn shared_clock() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Monotonic)).expect("no time is negative")
+}
+
 /// Seconds of processor time of this process.
 fn own_time() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);

@@ -3,7 +3,8 @@
 use core::future::Future;
 use core::time::Duration;
 use std::env;
-use std::process::Command;
+use std::io::{BufRead, BufReader, Lines};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -57,6 +58,20 @@ impl Subject {
         command
     }
 
+    /// Starts such a process, and waits until it prints that it is ready.
+    pub(crate) fn child(self, work: &str, nodes: &[Server]) -> Worker {
+        let mut command = self.process(work, nodes);
+        let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut process = process.expect("this program again");
+        let mut worker = Worker {
+            input: process.stdin.take().expect("a pipe"),
+            output: BufReader::new(process.stdout.take().expect("a pipe")).lines(),
+            process,
+        };
+        worker.line().expect("a client that is ready");
+        worker
+    }
+
     /// A runtime, and a client in it that has taken a lock before.
     pub(crate) fn start(self, urls: &[String]) -> (Runtime, Locks) {
         let runtime = match self {
@@ -91,6 +106,26 @@ impl Subject {
         });
         runtime.block_on(async { locks.acquire("warm").await.release().await });
         (runtime, locks)
+    }
+}
+
+/// A client in another process.
+pub(crate) struct Worker {
+    pub(crate) input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+    process: Child,
+}
+
+impl Worker {
+    /// The next line that it prints.
+    pub(crate) fn line(&mut self) -> Option<String> {
+        self.output.next()?.ok()
+    }
+
+    /// Closes its input, and waits for its end.
+    pub(crate) fn end(mut self) {
+        drop(self.input);
+        assert!(self.process.wait().expect("a client").success());
     }
 }
 

@@ -2,6 +2,7 @@
 
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::time::Duration;
+use std::io::{self, Write};
 use std::sync::Barrier;
 use std::thread;
 use std::time::Instant;
@@ -13,10 +14,12 @@ use quorlock_tests::servers::{Fleet, Server};
 
 use crate::Effort;
 use crate::figures::{p50_and_p99, table};
+use crate::round::shared_clock;
 use crate::subject::{Subject, urls};
 
-const SUBJECTS: [Subject; 4] = [
+const SUBJECTS: [Subject; 5] = [
     Subject::Tokio,
+    Subject::TokioShared,
     Subject::TokioFair,
     Subject::Smol,
     Subject::Rslock,
@@ -30,10 +33,15 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let names = SUBJECTS.map(Subject::name);
     let heads = [&["nodes", "raw message and command"][..], &names].concat();
     let rows = effort.nodes.iter().map(|nodes| {
-        let (nodes, span) = (&fleet[..*nodes], effort.span * 4);
-        let took = SUBJECTS.map(|subject| wakes(subject, nodes, span));
-        let took = [raw(nodes, span)].into_iter().chain(took);
-        let figures = took.map(|took| p50_and_p99(&took).join(" / "));
+        let nodes = &fleet[..*nodes];
+        let mut took = vec![Vec::new(); 1 + SUBJECTS.len()];
+        for _ in 0..effort.rounds {
+            took[0].extend(raw(nodes, effort.span));
+            for (subject, took) in SUBJECTS.iter().zip(&mut took[1..]) {
+                took.extend(wakes(*subject, nodes, effort.span));
+            }
+        }
+        let figures = took.iter().map(|took| p50_and_p99(took).join(" / "));
         [nodes.len().to_string()]
             .into_iter()
             .chain(figures)
@@ -41,31 +49,43 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     });
     let rows: Vec<_> = rows.collect();
     format!(
-        "Milliseconds from the release to the grant in another client, median / 99th percentile:\n\n{}",
+        "Milliseconds from the release to the grant in another process (raw: another thread), median / 99th percentile:\n\n{}",
         table(&heads, &rows)
     )
 }
 
 /// One client holds the lock and gives it back while the other one waits for it, again and again.
 fn wakes(subject: Subject, nodes: &[Server], span: Duration) -> Vec<Duration> {
-    let (holder, waiter) = (subject.start(&urls(nodes)), subject.start(&urls(nodes)));
+    let holder = subject.start(&urls(nodes));
+    let mut waiter = subject.child("--wait", nodes);
     let release = move |both: &Barrier| {
         let (runtime, locks) = &holder;
         let held = runtime.block_on(locks.acquire("wake"));
         both.wait();
         thread::sleep(HELD);
-        let released = Instant::now();
+        let released = shared_clock();
         runtime.block_on(held.release());
         released
     };
     let acquire = || {
-        let (runtime, locks) = &waiter;
-        let held = runtime.block_on(locks.acquire("wake"));
-        let granted = Instant::now();
-        runtime.block_on(held.release());
-        granted
+        writeln!(waiter.input).expect("a waiter");
+        Duration::from_nanos(waiter.line().expect("a grant").parse().expect("a time"))
     };
-    take_turns(span, release, acquire)
+    let took = take_turns(span, release, acquire);
+    waiter.end();
+    took
+}
+
+/// The work of the waiter's process. For each line on stdin, it waits for the lock, and prints the time of the grant.
+pub(crate) fn wait(subject: Subject, urls: &[String]) {
+    let (runtime, locks) = subject.start(urls);
+    println!("ready");
+    for _ in io::stdin().lines().map_while(Result::ok) {
+        let held = runtime.block_on(locks.acquire("wake"));
+        let granted = shared_clock();
+        runtime.block_on(held.release());
+        println!("{}", granted.as_nanos());
+    }
 }
 
 /// The least that a wake-up takes on this machine: one thread publishes a message, and the other one, which waits for it, sends a
@@ -79,7 +99,7 @@ fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
     let publish = move |both: &Barrier| {
         both.wait();
         thread::sleep(HELD);
-        let released = Instant::now();
+        let released = shared_clock();
         ask(&mut holder, &["PUBLISH", "wake", "free"]);
         released
     };
@@ -91,7 +111,7 @@ fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
 }
 
 /// Sends a command to all nodes. Returns when a majority had answered.
-fn ask(nodes: &mut [Connection], command: &[&str]) -> Instant {
+fn ask(nodes: &mut [Connection], command: &[&str]) -> Duration {
     let mut bytes = BytesMut::new();
     let words: Vec<_> = command.iter().map(|word| word.as_bytes()).collect();
     encode::command(&mut bytes, &words);
@@ -102,11 +122,11 @@ fn ask(nodes: &mut [Connection], command: &[&str]) -> Instant {
 }
 
 /// Reads one frame of each node. Returns when a majority had sent theirs.
-fn hear(nodes: &mut [Connection]) -> Instant {
+fn hear(nodes: &mut [Connection]) -> Duration {
     let majority = nodes.len() / 2;
     let heard = nodes.iter_mut().map(|node| {
         node.receive().expect("a frame");
-        Instant::now()
+        shared_clock()
     });
     heard.collect::<Vec<_>>()[majority]
 }
@@ -115,8 +135,8 @@ fn hear(nodes: &mut [Connection]) -> Instant {
 /// returns when it began to release. `acquire` returns when it had the lock.
 fn take_turns(
     span: Duration,
-    mut release: impl FnMut(&Barrier) -> Instant + Send,
-    mut acquire: impl FnMut() -> Instant,
+    mut release: impl FnMut(&Barrier) -> Duration + Send,
+    mut acquire: impl FnMut() -> Duration,
 ) -> Vec<Duration> {
     let both = Barrier::new(2);
     let is_over = AtomicBool::new(false);
@@ -139,6 +159,7 @@ fn take_turns(
         }
         let released = released.join().expect("the holder");
         let both = granted.into_iter().zip(released);
-        both.map(|(granted, released)| granted - released).collect()
+        both.map(|(granted, released)| granted.saturating_sub(released))
+            .collect()
     })
 }
