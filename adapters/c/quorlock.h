@@ -27,7 +27,7 @@ enum quorlock_what {
     QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client */
     QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock */
     QUORLOCK_RELEASED,       /* `lock` was released */
-    QUORLOCK_CLOSED,         /* all locks are released, after quorlock_close */
+    QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };
 

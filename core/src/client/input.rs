@@ -51,7 +51,7 @@ impl CoreClient {
         let result = link
             .session
             .receive(now, bytes, |received| reader.take(received));
-        // the answered command has set the timer, which also covers this question
+        // `WAITAOF` needs no new stall timer: that of the command before it is still running
         for _ in 0..reader.found.grants_for_disk {
             link.session
                 .send(now, NodeRequest::Replicas, &self.replicas);

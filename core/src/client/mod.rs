@@ -559,8 +559,9 @@ impl CoreClient {
         if !link.session.is_ready() {
             return Err(Problem::Connecting);
         }
-        // Each acquire needs room for its release. A held lock must not be lost because of other locks. After `SET`, the counter
-        // must follow. And subscriptions have a limit of their own.
+        // New acquires may use only half of the limit, to leave room for their releases. Some commands are always sent: releases,
+        // renewals and repairs (other locks must not cost a held one), the `ZADD` after a `SET`, and subscriptions (which have
+        // their own limit).
         let has_right_of_way = command.id.release.is_some()
             || matches!(
                 operation,

@@ -100,7 +100,7 @@ pub(crate) enum State {
 pub(crate) enum Next {
     /// The acquisition has failed, and has reported that. The lock ends.
     Failed,
-    /// The acquisition fails, either for this reason or for the reason that holds up the front of the queue.
+    /// The acquisition fails for this reason. With `None`, it reports why the first lock of its key queue holds it up.
     FailQueued(Option<AcquireFailure>),
     /// The lock was granted. This lease replaces the acquisition.
     Granted(Lease),
@@ -194,7 +194,7 @@ impl Acquisition {
     /// Asks every node that can vote, all at the same time.
     pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
         if self.request.adopts.is_some() {
-            // such a lock can't keep its votes, so it must wait for each node
+            // an adoption can't keep its votes for the next round, so it also waits for nodes that were late before
             cx.nodes.late = NodeSet::EMPTY;
         }
         let ends = self.round_end(cx);
@@ -431,7 +431,7 @@ impl Acquisition {
                 self.vote(cx, node, answer);
                 self.on_late_refusal(cx, node)
             }
-            // an earlier round: its release comes after this acquire
+            // the answer is for an earlier round, whose release will undo any grant
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
@@ -444,7 +444,7 @@ impl Acquisition {
         answer: Result<AcquireReply, CommandError>,
     ) -> Vote {
         let (vote, problem) = match answer {
-            // since then, the clock of the node has jumped, or the node has lost its keys
+            // since we asked the node, its clock has jumped or it has lost its keys
             Ok(AcquireReply::Granted) if cx.nodes.is_distrusted(node) => return Vote::Failed,
             Ok(AcquireReply::Granted) => return Vote::Granted,
             Ok(AcquireReply::DeadlinePassed) => (Vote::Declined, Problem::DeadlinePassed),
@@ -654,7 +654,7 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // a round that has just begun knows less than the last one
+        // a round that has just begun has few answers, so report why the previous round failed
         let is_young = cx.now.duration_since(round.started) < cx.config.timing.stall_after;
         let judged = self
             .history()
@@ -672,10 +672,11 @@ impl Acquisition {
             return Next::Stay;
         };
         let (ends, contest) = if round.decision() == Decision::Won {
-            // it waits for the owner of a deleted key, and needs a whole lease afterwards
+            // The round has won, but the former owner must first notice its deleted key. Start afresh, to have a whole lease
+            // afterwards.
             (self.round_end(cx), Contest::of(cx.now))
         } else {
-            // all rounds of a contest share the time of one
+            // all rounds of a contest have the deadline of the first one
             (round.ends, round.contest.next())
         };
         round.expire();
@@ -686,8 +687,8 @@ impl Acquisition {
         self.begin_round(cx, ends, contest, Some(release))
     }
 
-    /// Releases what a round may have taken. `is_adopted` means that another client has adopted the lock, which must then not
-    /// stay on some of the nodes.
+    /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
+    /// giving them back to the detached owner.
     fn release_round(&self, cx: &mut Context, round: &Round, is_adopted: bool) {
         if let Some(mut release) = self.release_of(cx, round) {
             release.next_owner = release.next_owner.filter(|_| !is_adopted);
@@ -706,7 +707,8 @@ impl Acquisition {
             waiter: None,
             ..it.queue
         });
-        // so another client can still adopt the lock, but not for longer than its lease would have lasted
+        // Give the key back to the detached owner, so that another client can still adopt it. It expires one lease after our
+        // request.
         let until = self.requested + self.request.ttl.as_duration();
         let former = self.request.adopts;
         release.next_owner = former.map(|detached| (detached.owner, until));
@@ -920,8 +922,8 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// Whether the open round takes the key on this node over from a round that has won. For several keys, that needs a release. Its
-    /// message says nothing about the former owner.
+    /// Whether this lock of several keys is passing its vote on this node from a won round to the open round. It does that by a
+    /// release and an acquire. So the node's message is about our own release, and not about the former owner.
     fn keeps_vote_of(&self, node: NodeId) -> bool {
         let (State::Acquiring(round), Some(last)) = (&self.state, &self.history().last_round)
         else {
@@ -931,7 +933,7 @@ impl Acquisition {
         self.request.keys.are_several() && last.decision() == Decision::Won && kept.contains(node)
     }
 
-    /// Starts the next round now or soon: perhaps this was the last node that was missing.
+    /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
     fn wake(&mut self, cx: &mut Context) -> Next {
         let is_fair = self.waiter().is_some();
         let State::BackingOff(plan) = &mut self.state else {
@@ -952,7 +954,7 @@ impl Acquisition {
             cx.now + cx.random.up_to(longest)
         };
         if at == cx.now && held_on.is_empty() {
-            // a timer would cost a wake-up, and no message can follow for which it should wait
+            // all nodes that refused have reported the release, so start now and save a timer
             return self.start_round(cx);
         }
         self.try_again(at);
@@ -966,7 +968,8 @@ impl Acquisition {
             *held_on = held_on.difference(nodes);
         }
         if let State::Acquiring(round) = &mut self.state {
-            // a node that has not answered may refuse, and then report no release that comes before the subscription
+            // These nodes were asked before we subscribed. We would miss a release in between, so treat their refusals as
+            // outdated.
             round.freed = round.freed.union(round.asked.intersection(nodes));
         }
         self.try_again(cx.now);
@@ -1093,9 +1096,9 @@ fn soon(cx: &mut Context) -> Instant {
             .jitter(cx.config.timing.retry.first.saturating_mul(2))
 }
 
-/// When a subscribed waiter asks again. It must, because there is no message if somebody deletes the key by hand. An owner that
-/// renews its `lease` always has two thirds of it `left`. So the waiter asks before that time is over, to see whether the lease
-/// was renewed (see [`deleted_key`](super::deleted_key)).
+/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. If
+/// about two thirds of the `lease` or more are `left`, the owner may be renewing it. Then the waiter asks before `left` is over,
+/// to see whether it was renewed (see [`deleted_key`](super::deleted_key)).
 fn look_around(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
         LOOK_AROUND.min(left * 3 / 4)

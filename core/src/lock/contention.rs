@@ -21,7 +21,7 @@ impl Contention {
         rivals: 0,
     };
 
-    /// A message wakes the waiter. Returns the number of rivals that it makes room for.
+    /// Notes that a message has woken the waiter. Returns the estimated number of rivals, which sets the length of its pause.
     pub(crate) const fn wake(&mut self) -> u32 {
         self.woken = true;
         self.rivals

@@ -36,8 +36,8 @@ impl FormerOwner {
         grant_at: Instant::ORIGIN,
     };
 
-    /// When the lock may be granted after this round has won: at once if enough nodes had no other owner, or have reported its
-    /// release. These may be more after each answer.
+    /// When the lock may be granted after this round has won. That is now if a quorum of the granting nodes either had no other
+    /// owner, or has reported its release. Each further answer may complete that quorum.
     pub(crate) fn grant_at(&mut self, now: Instant, round: &Round, refusals: &Refusals) -> Instant {
         // where the lease has ended, there is no release to report
         let ended = |refusal: &&LastRefusal| running_lease(refusal, now).is_none();
@@ -61,7 +61,7 @@ impl FormerOwner {
         self.grant_at
     }
 
-    /// This node has reported a release, or reports none any more.
+    /// Stops expecting a message from this node: it has reported a release, or our subscription there has ended.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.held_on.remove(node);
         self.silent.remove(node);
@@ -77,8 +77,8 @@ fn running_lease(refusal: &LastRefusal, now: Instant) -> Option<Duration> {
     Some(left).filter(|left| refusal.at + *left * 15 / 16 > now)
 }
 
-/// The longest time until the owner starts its next renewal, if this much of its lease was once `left`. At least two thirds are
-/// always left, and it renews after at most one third. So this is half of `left`, and a little more.
+/// The longest time until the owner's next renewal, given that we saw this much of its lease `left`. An owner renews after at
+/// most a third of its lease, so `left` was at least two thirds. The result is half of `left`, plus a margin.
 fn next_renewal_within(left: Duration) -> Duration {
     left / 2 + left / 16 + MARGIN
 }

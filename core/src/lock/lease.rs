@@ -128,8 +128,8 @@ impl Renewal {
         }
     }
 
-    /// Opens the vote again. Returns the nodes to ask: those that have failed, and those that are not `renewing` any more and so
-    /// can be asked now. All of them are `connected`.
+    /// Opens the vote again, and returns the `connected` nodes to ask: those that have failed, and those that were busy with the
+    /// previous renewal and have answered it since.
     const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
         let free = self.asked_later.difference(renewing);
         let again = self.failed.union(free).intersection(connected);
@@ -186,7 +186,7 @@ impl Lease {
         } else if round.refused.is_empty() {
             renew_at(id, round.started, ttl)
         } else {
-            // the first renewal gives the key to nodes that have refused it, in case another one fails
+            // Renew early, to put our key on the nodes that refused it. We need them if another node fails.
             renew_at(id, round.started, ttl).min(cx.now + cx.config.timing.retry.longest)
         };
         Self {
@@ -237,7 +237,7 @@ impl Lease {
         answer: RoundAnswer,
     ) {
         if attempt != self.won_in {
-            // the release of that round comes after its acquire
+            // the answer is for an earlier round, whose release will undo any grant
             return;
         }
         let answer = match answer {
@@ -422,7 +422,7 @@ impl Lease {
             Ok(ExtendReply::TooFewReplicas) | Err(_) => RenewalVote::Failed,
         };
         match answer {
-            // also with too few replicas: the lease is renewed as long as this node is alive
+            // even if too few replicas have the renewal, this node has our key
             Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
                 self.may_hold.insert(node);
                 self.missing.remove(node);
@@ -505,7 +505,7 @@ impl Lease {
                 // another node may have the key by now; the client asks for the map of slots with the same pauses
                 cx.now + cx.random.jitter(timing.refresh.pause(self.failures))
             } else {
-                // or as soon as a node is connected again
+                // no node can be asked now; `on_voter_back` renews earlier if one connects again
                 self.lost_at
             };
         }

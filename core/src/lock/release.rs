@@ -38,7 +38,8 @@ pub(crate) struct PendingRelease {
     pub(crate) owner: Owner,
     /// The fair queue of the lock, and the waiter to take out of it.
     pub(crate) queue: Option<FairQueue>,
-    /// A waiter that joins the fair queue. A release that is sent again leaves it out, because it may have given up since.
+    /// The next waiter of this client, which this release adds to the fair queue. A repeated release does not add it, because the
+    /// waiter may have given up since.
     pub(crate) successor: Option<Box<FairQueue>>,
     /// Every node that may have our key.
     pub(crate) asked: NodeSet,
@@ -71,8 +72,8 @@ pub(crate) struct PendingRelease {
     retry_at: Instant,
     /// The caller that waits for the verdict, if there is one.
     pub(crate) report_to: Option<ReportTo>,
-    /// An owner that gets the key until this time, instead of deleting it: [`Owner::DONE`], or the owner from which a lost round
-    /// has adopted the lock.
+    /// If set, the release does not delete the key, but gives it to this owner until this time. The owner is [`Owner::DONE`]
+    /// after a finished job, or the detached owner after a failed adoption.
     pub(crate) next_owner: Option<(Owner, Instant)>,
     /// Nodes that have given the key to the next owner.
     given: NodeSet,
@@ -192,7 +193,7 @@ impl PendingRelease {
         mut reply: ReleaseReply,
     ) {
         if self.next_owner.is_some() && self.repeated.contains(node) {
-            // it may be the next owner that has the key there
+            // our earlier attempt may already have given the key to the next owner
             reply = ReleaseReply::Released;
         }
         self.count(node, reply);
@@ -201,7 +202,7 @@ impl PendingRelease {
         if is_done && reply != ReleaseReply::HeldByOther {
             self.given.insert(node);
         } else if is_done && !self.given.contains(node) {
-            // the key belongs to a waiter that will not get a quorum, and then gives it back
+            // a waiter has the key here, but can't get a quorum; try again when it has released the key
             self.retry(node, now + RETRY);
         }
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
@@ -326,7 +327,7 @@ impl PendingRelease {
         Some(release)
     }
 
-    /// Moves the release to these nodes, which now have the key. Only if no answer is open.
+    /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) const fn retarget(&mut self, nodes: NodeSet) {
         self.asked = nodes;
         self.unsent = nodes;

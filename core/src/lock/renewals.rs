@@ -14,7 +14,7 @@ use crate::util::timers::Timers;
 /// A node may always get this many renewals before it answers.
 const LEAST: usize = 1_024;
 
-/// If a client has many locks, a node may have unanswered renewals for one in this many of them.
+/// With many locks, the limit of unanswered renewals for each node is the number of locks divided by this.
 const SHARE: usize = 8;
 
 /// The renewals of all locks of a client.

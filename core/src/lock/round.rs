@@ -37,7 +37,7 @@ pub(crate) struct Round {
     pub(crate) token_too_low: NodeSet,
     /// Nodes that have refused, and have since reported that the lock is free.
     pub(crate) freed: NodeSet,
-    /// Nodes that answered before they had a vote. If they get one, they are asked again.
+    /// Nodes that answered while they were not voters of this round. If they become voters, they are asked again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) plain: NodeSet,

@@ -382,7 +382,7 @@ impl Locks {
             Answer::Repair(answer) => {
                 self.holding(lock, |lease, cx| lease.on_repair_answer(cx, node, &answer));
             }
-            // the scripts need the time as well, and the answer of one has the details
+            // the node has refused `TIME`, so ask it by script: the script also calls `TIME`, and its error has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
                 if error.kind() == ErrorKind::Permanent {
                     self.cx.nodes.plain.remove(node);

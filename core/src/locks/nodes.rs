@@ -203,7 +203,7 @@ impl Locks {
             | Operation::Unsubscribe => {}
         }
         if !was_followed {
-            // the release of a handover was redirected before
+            // the release part of a handover was handled above, so only its acquire part fails
             let operation = if id.operation == Operation::HandOver {
                 Operation::Acquire
             } else {

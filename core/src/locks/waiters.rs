@@ -21,7 +21,7 @@ impl Locks {
             return;
         };
         let keys = lock.request.keys.clone();
-        // neither does a lock that is adopted: the locks in the queue wait for its end
+        // a request to adopt a lock skips the queue too, because the queued requests are waiting for that very lock
         let is_single_try = lock.request.wait == Wait::Try || lock.request.adopts.is_some();
         let is_wanted = |key| {
             let queue = self.queues.find(key).and_then(|id| self.queues.get(id));

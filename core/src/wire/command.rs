@@ -50,7 +50,7 @@ pub struct CommandId {
 }
 
 impl CommandId {
-    /// The question for the time of a server that no lock has asked.
+    /// The id of a `TIME` command that belongs to no lock.
     pub(crate) const CLOCK: Self = Self {
         sender: Id::NONE,
         attempt: 0,
