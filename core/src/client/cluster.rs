@@ -67,6 +67,9 @@ impl CoreClient {
                     cluster.owners.insert(to);
                 }
                 self.want_slots(self.locks.cx.now);
+            } else if let Some(cluster) = &mut self.cluster {
+                let until = self.locks.cx.now + self.config.max_ttl.as_duration();
+                cluster.importing.insert(to, until);
             }
             self.locks
                 .handle_redirect(self.locks.cx.now, node, command, (to, asking));
@@ -174,7 +177,7 @@ impl CoreClient {
         })
     }
 
-    /// Drops the nodes that have no slots. Returns false if one of them still has to answer: it is dropped the next time.
+    /// Drops the nodes that have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
     fn retire(&mut self) -> bool {
         // a command that waits to be sent also needs an answer
         self.flush();
@@ -184,7 +187,9 @@ impl CoreClient {
             let Some(link) = self.links.get_mut(node.index()) else {
                 continue;
             };
-            if link.phase == LinkPhase::Ready && link.session.in_flight() > 0 {
+            let until = self.cluster.as_ref().and_then(|it| it.importing.get(&node));
+            let imports = until.is_some_and(|until| *until > self.locks.cx.now);
+            if imports || link.phase == LinkPhase::Ready && link.session.in_flight() > 0 {
                 all = false;
                 continue;
             }

@@ -6,6 +6,7 @@ pub(crate) mod slots;
 pub(crate) mod slots_reply;
 pub(crate) mod topology;
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorlock_resp::Value;
@@ -26,6 +27,8 @@ pub(crate) struct Cluster {
     pub(crate) endpoints: Vec<Endpoint>,
     /// Nodes that have slots, as far as we know.
     pub(crate) owners: NodeSet,
+    /// Nodes that `ASK` has named, and until when they may have one of our keys. Such a node may have no slot yet.
+    pub(crate) importing: BTreeMap<NodeId, Instant>,
     /// The node that was last asked for the map, and when.
     pub(crate) asked: Option<(NodeId, Instant)>,
     /// When the client asks for the map next.
@@ -43,6 +46,7 @@ impl Cluster {
             config,
             endpoints: Vec::new(),
             owners: NodeSet::EMPTY,
+            importing: BTreeMap::new(),
             asked: None,
             due: Instant::NEVER,
             wanted: false,

@@ -729,3 +729,23 @@ fn a_release_of_several_keys_publishes_on_the_channel_of_the_slot() {
     let channels = ["{foo}1:quorlock-free", "{foo}2:quorlock-free", "sharded"];
     assert_eq!(release[7..], channels);
 }
+
+#[test]
+fn a_renewal_reaches_a_node_that_imports_its_first_slot() {
+    let mut world = World::halves();
+    let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
+    world.client.acquire(world.now, request).unwrap();
+    world.sent("b");
+    world.receive("b", DONE);
+    world.to(4_400);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+    world.receive("b", &World::ask("c"));
+    world.connect("c");
+    world.to(4_401);
+    let asked = world.asker().unwrap_or("c");
+    world.tell_slots(asked, &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    world.to(4_450);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+    world.receive("b", &World::ask("c"));
+    assert!(world.sent("c").contains(script::EXTEND.sha));
+}
