@@ -62,6 +62,9 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
+/// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
+const SLOW_NODE: Duration = Duration::from_millis(400);
+
 /// A lock that a caller has asked for, until it is granted or fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Acquisition {
@@ -404,6 +407,12 @@ impl Acquisition {
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
         let is_current = self.attempt == attempt;
+        if cx.nodes.late.contains(node)
+            && answer == Ok(AcquireReply::Granted)
+            && let Some(history) = &mut self.history
+        {
+            history.slow.insert(node);
+        }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
                 // a late answer to an earlier round would only show that the node is slow
@@ -484,11 +493,11 @@ impl Acquisition {
     fn note_owner(&mut self, cx: &Context, node: NodeId, left: Duration) {
         if let State::Acquiring(round) = &mut self.state {
             let lease = self.request.ttl.as_duration();
-            if round.contest.is_rival(cx.now, left, lease) {
-                round.contest.rivals.insert(node);
-            }
             // no owner renews a key that lasts longer than any lease, such as the mark of a finished job
             let is_lease = left <= cx.config.max_ttl.as_duration();
+            if is_lease && round.contest.is_rival(cx.now, left, lease) {
+                round.contest.rivals.insert(node);
+            }
             let adopts = self.request.adopts.is_some();
             if is_lease && !adopts && self.pushed_by.contains(node) && !round.freed.contains(node) {
                 self.history_mut().former_owner.held_on.insert(node);
@@ -504,7 +513,15 @@ impl Acquisition {
         // fair queues decide which client goes on, and a lock is adopted in a single round
         let may_keep =
             round.contest.kept < MAX_KEPT && self.places.is_none() && self.request.adopts.is_none();
-        match split_vote::next_step(round, cx.nodes.late) {
+        // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
+        let is_patient = round.contest.rivals.is_empty() && round.freed.is_empty();
+        let late = match &self.history {
+            Some(history) if is_patient && cx.now < round.started + SLOW_NODE => {
+                cx.nodes.late.difference(history.slow)
+            }
+            Some(_) | None => cx.nodes.late,
+        };
+        match split_vote::next_step(round, late) {
             SplitStep::CountVotes => {}
             SplitStep::KeepVotes if may_keep => {
                 round.keep_votes(cx.now, cx.config.timing.retry.first);
@@ -611,6 +628,7 @@ impl Acquisition {
         cx.learn_round_time(round.started);
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
+        history.slow = NodeSet::EMPTY;
         history.last_round = Some(round);
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
         let can_wait_for_message = !round.refused.is_empty() && !adopts;

@@ -4,6 +4,7 @@ use super::contention::Contention;
 use super::deleted_key::FormerOwner;
 use super::refusals::Refusals;
 use super::round::Round;
+use crate::nodes::id::NodeSet;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -17,6 +18,8 @@ pub(crate) struct History {
     pub(super) highest_counter: Option<u64>,
     /// How many rounds in a row were lost only because the token was too low.
     pub(super) tokens_too_low: u32,
+    /// Late nodes that have granted the lock since the last lost round. They are slow, and not frozen.
+    pub(super) slow: NodeSet,
 }
 
 impl History {
@@ -27,5 +30,6 @@ impl History {
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         tokens_too_low: 0,
+        slow: NodeSet::EMPTY,
     };
 }

@@ -865,3 +865,64 @@ fn a_waiter_woken_in_vain_pauses_for_up_to_eight_rounds() {
     let longest = pauses.iter().max().unwrap();
     assert!(*longest > millis(4 * ROUND), "{pauses:?}");
 }
+
+/// Node 0 is free, node 1 has a key that stays, and node 2 is free but 30 ms away.
+#[test]
+fn a_waiter_waits_for_a_slow_node_that_it_needs() {
+    let (old_lease, mark) = (TTL / 2, 40 * 24 * 3_600_000);
+    for left in [old_lease, mark] {
+        let mut world = world_of(&quorlock_core::Config {
+            max_ttl: Ttl::from_millis(10_000),
+            ..config(3)
+        });
+        world.acquire(Wait::Forever);
+        let mut slow = Vec::new();
+        let is_granted = (0..400).any(|now| {
+            world.now = at(now);
+            world.set.handle_timeout(world.now);
+            for (_, command) in slow.extract_if(.., |(due, _)| *due == now) {
+                world.answer(2, &command, Said::Done);
+            }
+            while let Some(command) = world.next_command() {
+                if command.operation() == Operation::Acquire {
+                    for (index, said) in [(0, Said::Done), (1, held(left))] {
+                        world.answer(index, &command, said);
+                    }
+                    slow.push((now + 30, command));
+                }
+            }
+            matches!(world.poll_event(), Some(Event::Acquired(_)))
+        });
+        assert!(is_granted, "{left} ms");
+    }
+}
+
+#[test]
+fn a_slow_node_that_freezes_does_not_hold_the_waiter_up() {
+    let mut world = world(3);
+    world.acquire(Wait::Forever);
+    let mut first = None;
+    let granted = (0..400).find(|now| {
+        world.now = at(*now);
+        world.set.handle_timeout(world.now);
+        match (now, &first) {
+            (30, Some(command)) => world.answer(2, command, Said::Done),
+            (200, _) => free(&mut world, 1),
+            _ => {}
+        }
+        while let Some(command) = world.next_command() {
+            if command.operation() == Operation::Acquire {
+                world.answer(0, &command, Said::Done);
+                let said = if *now < 200 {
+                    held(TTL / 2)
+                } else {
+                    Said::Done
+                };
+                world.answer(1, &command, said);
+                first.get_or_insert(command);
+            }
+        }
+        matches!(world.poll_event(), Some(Event::Acquired(_)))
+    });
+    assert!(granted.is_some());
+}
