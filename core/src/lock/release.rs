@@ -387,7 +387,8 @@ impl PendingRelease {
         // these nodes did not have our key, and no earlier release of ours can have deleted it
         let lost_before = self
             .held_by_other
-            .union(self.missing.difference(self.repeated));
+            .union(self.missing)
+            .difference(self.repeated);
         let had_key = self.asked.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let is_free = report.unknown.len() < self.needed;

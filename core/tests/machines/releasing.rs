@@ -983,3 +983,17 @@ fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
         assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
     }
 }
+
+#[test]
+fn a_repeated_release_may_find_the_next_holder() {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    world.set.release(world.now, lock).unwrap();
+    let release = world.command(Operation::Release);
+    world.down(0);
+    world.answer(0, &release, Said::ConnectionLost);
+    world.ready(0);
+    let again = world.command(Operation::Release);
+    world.answer(0, &again, held(TTL));
+    assert_eq!(released(world.event()).verdict, Verdict::Verified);
+}
