@@ -60,6 +60,8 @@ pub(crate) struct Lease {
     needed: usize,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
     keys_end: Instant,
+    /// The end of the longest lease that the caller has asked for. Unlike `keys_end`, it does not move while a shorter one is renewed.
+    wanted_until: Instant,
     /// When the next renewal starts, or `NEVER`.
     renew_at: Instant,
     /// The last renewal, unless all nodes have confirmed it. Boxed, because most of the time there is none.
@@ -210,6 +212,7 @@ impl Lease {
             asked_again: round.asked_again,
             needed: round.group.needed,
             keys_end: cx.keys_end(ttl),
+            wanted_until: cx.keys_end(ttl),
             renew_at,
             renewal: None,
             renewing: NodeSet::EMPTY,
@@ -330,8 +333,13 @@ impl Lease {
         self.attempt += 1;
         cx.renewals.forget(self.id.index());
         // no node shortens the lease, so it lasts at least for what is left
-        let left = Ttl::nearest(self.keys_end.duration_since(cx.now));
-        self.ttl = left.min(self.ttl).max(ttl);
+        let left = Ttl::nearest(self.wanted_until.duration_since(cx.now));
+        self.wanted_until = self.wanted_until.max(cx.keys_end(ttl));
+        // a node that has not answered may still start a lease of the former length
+        if self.renewing.is_empty() {
+            self.ttl = self.ttl.min(left);
+        }
+        self.ttl = self.ttl.max(ttl);
         // a node gets one renewal at a time, so that they don't pile up on a slow one
         let to = group.voters.intersection(connected);
         let mut renewal = Renewal::new(cx.now, ttl, group, connected);
@@ -436,8 +444,7 @@ impl Lease {
         renewal.count(node, vote);
         let is_late = renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
-        let keys_end = cx.keys_end(renewal.ttl);
-        self.keys_last(keys_end);
+        self.keys_last(cx.keys_end(self.ttl));
         if is_late && vote == RenewalVote::Missing {
             self.repair(cx, node.into());
         } else {

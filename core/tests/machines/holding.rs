@@ -989,3 +989,21 @@ fn a_server_that_stands_still_renews_when_it_goes_on() {
     );
     assert_eq!(wire.events(), [], "and has not failed");
 }
+
+#[test]
+fn a_shorter_lease_takes_effect_when_the_longer_one_has_ended() {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    for length in [60_000, 1_000] {
+        world.set.extend(world.now, lock, ttl(length)).unwrap();
+        let extend = world.command(Operation::Extend);
+        world.answer(0, &extend, Said::Done);
+    }
+    for step in 1..=200 {
+        world.now = at(step * 334);
+        world.set.handle_timeout(world.now);
+        let extend = world.command(Operation::Extend);
+        world.answer(0, &extend, Said::Done);
+    }
+    assert_eq!(world.last.unwrap().ttl, ttl(1_000));
+}
