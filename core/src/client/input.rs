@@ -157,7 +157,7 @@ impl Reader<'_> {
                     Some(
                         answer @ (Answer::Acquire(Ok(AcquireReply::Granted))
                         | Answer::Extend(Ok(ExtendReply::Extended))
-                        | Answer::HandOver(Ok(_))
+                        | Answer::HandOver(Ok((_, AcquireReply::Granted)))
                         | Answer::Repair(Ok(AcquireReply::Granted))),
                     ) => {
                         self.granted.push_back((command, answer));

@@ -435,3 +435,27 @@ fn on_disk_means_the_node_itself_too() {
         assert_eq!(matches!(events[0], Event::Acquired(_)), granted, "{count}");
     }
 }
+
+#[test]
+fn a_message_does_not_overtake_a_refused_handover() {
+    let push = |kind: &str, rest: &str| {
+        format!(
+            ">3\r\n${}\r\n{kind}\r\n$23\r\nkey:quorlock-free:{{key}}\r\n{rest}\r\n",
+            kind.len()
+        )
+    };
+    let mut wire = one();
+    wire.acquire();
+    wire.sent();
+    wire.receive("*3\r\n:0\r\n:500\r\n:1\r\n:1\r\n");
+    wire.sent();
+    wire.receive(&(push("subscribe", ":1") + DONE + ":1\r\n"));
+    let first = acquired(wire.events().remove(0)).lock;
+    wire.acquire();
+    wire.client.release(wire.now, first).unwrap();
+    wire.sent();
+    wire.receive("*4\r\n:0\r\n:900\r\n:1\r\n:-1\r\n");
+    wire.receive(&(push("message", "$4\r\nfree") + ":1\r\n"));
+    wire.to(at(50));
+    assert!(wire.sent().contains(script::ACQUIRE.sha));
+}
