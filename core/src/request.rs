@@ -183,6 +183,9 @@ pub enum RequestError {
     /// A lock of several keys can't be taken over from another client: a node can only do that for one key.
     #[error("a lock of several keys can't be given to another process: lock one key")]
     SeveralDetached,
+    /// Nodes can only mark a job as done under a single key.
+    #[error("a job with several keys can't be marked as done: lock one key")]
+    SeveralInJob,
     /// [`Fairness::Queue`] has a `place` below 10 ms.
     #[error("a place in a fair queue lasts {place:?}, and must last at least 10 ms")]
     PlaceTooShort {

@@ -86,7 +86,7 @@ impl Guard {
     }
 
     /// Releases the lock, but keeps all clients from acquiring it for `span`, because its job is done.
-    /// [`Client::job`](crate::Client::job) calls this for you.
+    /// [`Client::job`](crate::Client::job) calls this for you. A lock that is lost, or has several keys, is only released.
     pub async fn finish(mut self, span: Duration) -> Release {
         let client = &self.handle.state;
         client.with_core(|shared, now, _| shared.core.finish(now, self.lock, span).ok());

@@ -1,6 +1,7 @@
 //! Work for one of many hosts: jobs that run once, and leaders.
 
 use core::future::Future;
+use core::pin::pin;
 use core::time::Duration;
 use std::time::Instant;
 
@@ -202,11 +203,17 @@ impl Job {
                 fault: RequestError::Ttl(TtlError::TooLong(self.done_for)),
             });
         }
+        if !self.done_for.is_zero() && self.request.keys()?.are_several() {
+            return Err(AcquireError::BadRequest {
+                keys: self.request.keys()?.clone(),
+                fault: RequestError::SeveralInJob,
+            });
+        }
         let began = self.now();
         // check often enough to see the "done" mark before it expires
         let step = match self.done_for {
             Duration::ZERO => PATIENCE,
-            span => PATIENCE.min(span / 8),
+            span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         };
         let mut tried = self.try_first(patience).await;
         loop {
@@ -225,9 +232,16 @@ impl Job {
                 }
                 return Err(refused);
             }
-            // merge the last two steps, so that the nodes have time to answer the last try
-            let span = if left < step * 2 { left } else { step };
-            tried = self.request.clone().acquire_within(span).await;
+            // A single request keeps its place in a fair queue, and lets the holder of a deleted key notice its loss.
+            let mut waiting = pin!(self.request.clone().acquire_within(left));
+            tried = loop {
+                if let Some(tried) = self.within(step, &mut waiting).await {
+                    break tried;
+                }
+                if let Some(again) = self.marked_for().await {
+                    return Ok(JobTurn::DoneElsewhere(again));
+                }
+            };
         }
     }
 
@@ -237,7 +251,7 @@ impl Job {
         if patience.is_zero() {
             return once.await;
         }
-        if let Some(tried) = self.unless_silent(patience.min(PATIENCE), once).await {
+        if let Some(tried) = self.within(patience.min(PATIENCE), once).await {
             return tried;
         }
         // try again briefly, to get an error that names the silent nodes
@@ -245,8 +259,8 @@ impl Job {
         request.acquire_within(Duration::from_millis(1)).await
     }
 
-    /// The result of `work`; `None` if it takes longer than `span`, because it waits for silent nodes.
-    async fn unless_silent<T>(&self, span: Duration, work: impl Future<Output = T>) -> Option<T> {
+    /// The result of `work`; `None` if it takes longer than `span`.
+    async fn within<T>(&self, span: Duration, work: impl Future<Output = T>) -> Option<T> {
         let client = self.request.client();
         let work = async { Ok(work.await) };
         within(&**client.runtime(), span, work).await.ok()
@@ -274,7 +288,7 @@ impl Job {
     async fn marked_for(&self) -> Option<Duration> {
         let keys = self.request.keys().ok()?;
         let client = self.request.client();
-        let status = self.unless_silent(PATIENCE, client.inspect(keys.first()));
+        let status = self.within(PATIENCE, client.inspect(keys.first()));
         let status = status.await?.ok()?;
         match status.holder {
             Holder::Done(left) => Some(left),

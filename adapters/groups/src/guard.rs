@@ -44,7 +44,8 @@ impl MultiGuard {
         MultiRelease::new(join_all(self.parts.into_iter().map(release)).await)
     }
 
-    /// Releases all locks, and keeps all clients from acquiring them for `span`; see [`Guard::finish`].
+    /// Releases all locks, and keeps all clients from acquiring them for `span`; see [`Guard::finish`]. A part with several keys
+    /// is only released.
     pub async fn finish(self, span: Duration) -> MultiRelease {
         let finish = |guard: Guard| async move {
             let part = Part::of(&guard, ());

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{AcquireError, Client, Guard, JobRun};
+use quorlock_driver::{AcquireError, Client, Guard, Job, JobRun, JobTurn};
 use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
@@ -57,6 +57,28 @@ fn a_job_that_failed_is_tried_by_the_next_host() {
     let yearly = client.job("job").at_least(Duration::from_hours(365 * 24));
     let refused = block_on(yearly.run(async { Ok::<_, u8>(4) })).unwrap_err();
     assert!(refused.to_string().contains("too long"), "{refused}");
+}
+
+#[test]
+fn a_job_with_an_interval_needs_a_single_key() {
+    let fleet = Fleet::start(1);
+    let job = Job::new(client(&fleet).lock_all(["a", "b"])).every(Duration::from_hours(1));
+    let refused = block_on(job.run(async { Ok::<_, u8>(1) })).unwrap_err();
+    assert!(refused.to_string().contains("lock one key"), "{refused}");
+}
+
+#[test]
+fn a_waiting_host_starts_after_the_holder_of_a_deleted_key_was_told() {
+    let fleet = Fleet::start(1);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let job = client(&fleet).job("job").every(Duration::from_hours(1));
+    thread::scope(|scope| {
+        let turn = scope.spawn(|| block_on(job.acquire_within(Duration::from_mins(1))));
+        thread::sleep(Duration::from_millis(800));
+        Connection::to(&fleet[0]).call(&["DEL", "job"]);
+        assert!(matches!(turn.join().unwrap(), Ok(JobTurn::Mine(_))));
+        assert!(!holder.is_held());
+    });
 }
 
 #[test]
