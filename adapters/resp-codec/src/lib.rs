@@ -48,6 +48,10 @@ impl<C: IntoIterator<Item: AsRef<[u8]>>> codec::Encoder<C> for ClientCodec {
     fn encode(&mut self, command: C, output: &mut BytesMut) -> io::Result<()> {
         let words: Vec<C::Item> = command.into_iter().collect();
         let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
+        if words.is_empty() {
+            let error = "a command needs at least one word";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
+        }
         encode::command(output, &words);
         Ok(())
     }

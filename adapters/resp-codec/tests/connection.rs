@@ -9,7 +9,7 @@ use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Protocol, Value,
 use quorlock_resp_codec::{ClientCodec, ServerCodec};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::codec::Framed;
+use tokio_util::codec::{Encoder, Framed};
 
 /// The two ends of a connection over loopback.
 async fn connected() -> (TcpStream, TcpStream) {
@@ -104,4 +104,11 @@ async fn what_is_no_resp_ends_the_stream_with_its_cause() {
     let mut server = Framed::new(server, ServerCodec::new(limits));
     let error = server.next().await.unwrap().unwrap_err();
     assert_eq!(cause(error), DecodeErrorKind::BulkLimit);
+}
+
+/// A server would not answer it.
+#[test]
+fn an_empty_command_is_refused() {
+    let refused = ClientCodec::default().encode([""; 0], &mut BytesMut::new());
+    assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidInput);
 }
