@@ -18,10 +18,13 @@
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
 //! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms.
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline.
-//! - Commands for locks come with an `INFO server`, because only that shows whether the server has restarted.
+//! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
+//!   [`Client::close`] before your program ends: otherwise a slow node may miss a release, and keep the key until it expires.
+//! - Each pipeline ends with `INFO server`, which shows whether the server has restarted.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
 
 use core::fmt;
+use core::iter;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -32,15 +35,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
-use futures_util::future::{BoxFuture, FutureExt, try_join};
-use futures_util::stream::{FuturesOrdered, StreamExt};
+use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_resp::encode::{self, Protocol};
-use quorlock_resp::{DecodeLimits as FrameLimits, Decoder, Value};
+use quorlock_resp::{DecodeLimits, Decoder, Frame};
 pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, InfoDict, from_redis_value};
 use tokio::runtime::Handle;
-use tokio::task::coop::unconstrained;
 
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
@@ -107,9 +108,9 @@ impl<C: Connection> Runtime for SharedConnections<C> {
 pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
     Box::new(Commands {
         connection,
-        decoder: Decoder::new(FrameLimits::DEFAULT),
+        decoder: Decoder::new(DecodeLimits::DEFAULT),
         written: BytesMut::new(),
-        asked: FuturesOrdered::new(),
+        asked: None,
         answers: BytesMut::new(),
         run_id: Arc::default(),
         tokio: Handle::current(),
@@ -122,7 +123,8 @@ struct Commands<C> {
     decoder: Decoder,
     /// The beginning of the next command.
     written: BytesMut,
-    asked: FuturesOrdered<BoxFuture<'static, io::Result<BytesMut>>>,
+    /// The open pipeline. There is only one at a time, because redis-rs may reorder requests when its queue is full.
+    asked: Option<BoxFuture<'static, io::Result<BytesMut>>>,
     answers: BytesMut,
     /// The run id of the server at the start of the handshake.
     run_id: Arc<OnceLock<String>>,
@@ -131,56 +133,59 @@ struct Commands<C> {
 }
 
 impl<C: Connection> Commands<C> {
-    /// Sends a command. Refuses those that would change the connection, because the program uses it too.
+    /// Sends commands as one pipeline. Refuses those that would change the connection, because the program uses it too.
     ///
-    /// redis-rs does not say when it has connected again, perhaps to a server that has restarted and lost its locks. So a command
-    /// that may take a lock only counts if the server still has the same run id afterwards. If not, the stream fails, and the
+    /// redis-rs does not say when it has connected again, perhaps to a server that has restarted and lost its locks. So the answers
+    /// only count if the server still has the same run id afterwards. If not, the stream fails, and the
     /// client connects again.
-    fn send(&mut self, words: &[&[u8]]) {
-        let is_refused = matches!(words, [b"AUTH" | b"CLIENT" | b"HELLO" | b"SELECT", ..]);
-        let (mut command, mut connection) = (Cmd::new(), self.connection.clone());
-        command.arg(words);
-        let may_take_locks = matches!(words, [b"EVAL" | b"EVALSHA" | b"INFO" | b"SET", ..]);
-        let (mut same, run_id) = (connection.clone(), Arc::clone(&self.run_id));
-        let answer = async move {
-            if is_refused {
-                return Ok("-ERR unknown command: the connection is shared\r\n".into());
+    fn send(&mut self, commands: &[Frame]) {
+        let (mut pipeline, mut are_sent) = (redis::pipe(), Vec::new());
+        for command in commands {
+            let words = command.value().as_items().into_iter().flatten();
+            let words: Vec<&[u8]> = words.filter_map(|word| word.as_bytes()).collect();
+            let is_sent = !matches!(*words, [b"AUTH" | b"CLIENT" | b"HELLO" | b"SELECT", ..]);
+            if is_sent {
+                pipeline.add_command(Cmd::new()).arg(words);
             }
-            let mut answer = BytesMut::new();
-            let value = connection.req_packed_command(&command);
-            let info = async {
-                if may_take_locks {
-                    let mut info = redis::cmd("INFO");
-                    return same.req_packed_command(info.arg("server")).await;
-                }
-                Ok(redis::Value::Nil)
-            };
-            let (value, info) = try_join(value, info).await.map_err(io::Error::other)?;
-            let info = from_redis_value::<InfoDict>(info).ok();
+            are_sent.push(is_sent);
+        }
+        pipeline.cmd("INFO").arg("server");
+        let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
+        let answers = async move {
+            // unlike `query_async`, this keeps the error of each command as a value
+            let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
+            let mut values = values.await.map_err(io::Error::other)?.into_iter();
+            let info = values
+                .next_back()
+                .and_then(|it| from_redis_value::<InfoDict>(it).ok());
             if let Some(now) = info.and_then(|info| info.get::<String>("run_id"))
                 && *run_id.get_or_init(|| now.clone()) != now
             {
                 return Err(io::Error::other("the server has restarted"));
             }
-            encode_value(&value, &mut answer);
-            Ok(answer)
+            let mut answers = BytesMut::new();
+            for is_sent in are_sent {
+                if is_sent {
+                    let value = values.next().ok_or(io::ErrorKind::UnexpectedEof)?;
+                    encode_value(&value, &mut answers);
+                } else {
+                    let error = b"ERR unknown command: the connection is shared";
+                    encode::error(&mut answers, error);
+                }
+            }
+            Ok(answers)
         };
-        // Commands must be sent in order. With the budget of a task, tokio could delay some of them.
-        self.asked.push_back(unconstrained(answer).boxed());
+        self.asked = Some(answers.boxed());
     }
 
     /// Collects the answers that have arrived. Returns true if there are any.
     fn receive(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let _context = self.tokio.enter();
-        while let Poll::Ready(Some(answer)) = self.asked.poll_next_unpin(cx) {
-            match answer {
-                Ok(answer) => self.answers.extend_from_slice(&answer),
-                Err(error) => {
-                    // drop the later replies: the client would match them to the wrong commands
-                    self.asked.clear();
-                    return Err(error);
-                }
-            }
+        if let Some(asked) = &mut self.asked
+            && let Poll::Ready(answers) = asked.poll_unpin(cx)
+        {
+            self.asked = None;
+            self.answers.extend_from_slice(&answers?);
         }
         Ok(!self.answers.is_empty())
     }
@@ -195,27 +200,21 @@ impl<C: Connection> Stream for Commands<C> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.written.extend_from_slice(bytes);
-        let next = |this: &mut Self| this.decoder.decode_frame(&mut this.written);
-        while let Some(command) = next(self).map_err(io::Error::other)? {
-            if let Value::Array(words) = command.value() {
-                let words: Vec<_> = words.filter_map(text).collect();
-                self.send(&words);
-            }
+        if self.receive(cx)? {
+            cx.waker().wake_by_ref();
         }
+        if self.asked.is_some() {
+            return Poll::Pending;
+        }
+        self.written.extend_from_slice(bytes);
+        let commands = iter::from_fn(|| self.decoder.decode_frame(&mut self.written).transpose());
+        let commands: Result<Vec<Frame>, _> = commands.collect();
+        self.send(&commands.map_err(io::Error::other)?);
         // polls the new commands once, so that they are sent and can wake the task
         if self.receive(cx)? {
             cx.waker().wake_by_ref();
         }
         Poll::Ready(Ok(bytes.len()))
-    }
-}
-
-const fn text(word: Value<'_>) -> Option<&[u8]> {
-    if let Value::Bulk(text) = word {
-        Some(text)
-    } else {
-        None
     }
 }
 

@@ -23,9 +23,9 @@ impl ConnectionLike for Script {
         &'a mut self,
         _: &'a Pipeline,
         _: usize,
-        _: usize,
+        count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
-        Box::pin(async { Ok(Vec::new()) })
+        Box::pin(async move { self.0.lock().unwrap().drain(..count).collect() })
     }
 
     fn get_db(&self) -> i64 {
@@ -51,9 +51,18 @@ fn read(stream: &mut dyn Stream) -> Poll<io::Result<Vec<u8>>> {
 #[tokio::test]
 async fn no_answer_follows_an_error() {
     let error = (ErrorKind::Io, "timed out").into();
-    let answers = [Ok(Value::Int(1)), Err(error), Ok(Value::Int(3))];
+    // each pipeline ends with `INFO`
+    let info = || Ok(Value::Nil);
+    let answers = [
+        Ok(Value::Int(1)),
+        info(),
+        Err(error),
+        Ok(Value::Int(3)),
+        info(),
+    ];
     let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers.into()))));
-    assert!(matches!(write(&mut *stream, 3), Poll::Ready(Err(_))));
+    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
+    assert!(matches!(write(&mut *stream, 2), Poll::Ready(Err(_))));
     assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
     let rest = read(&mut *stream);
     assert!(rest.is_pending(), "{rest:?}");

@@ -1,8 +1,10 @@
 //! Runs the conformance suite over connections of redis-rs. All clients of a test share one connection to each server.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::pin::Pin;
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
@@ -13,7 +15,8 @@ use quorlock_redis::{AcquireError, Runtime, Stream, Task, Timer, TokioRuntime, V
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background};
 use quorlock_tests::servers::{Options, Server};
-use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
+use redis::{Cmd, Pipeline, RedisFuture, Value};
 
 // The other cases need the client's own connection, because redis-rs connects, logs in, reads and closes by itself, and passes on
 // no messages about free locks: `a_flood_is_cut_off_and_the_others_go_on`, `last_handle_ends_the_task`,
@@ -175,4 +178,63 @@ fn a_restart_behind_a_shared_connection_costs_the_vote() {
     for protocol in ["resp2", "resp3"] {
         runtime.block_on(restart_behind_a_shared_connection(protocol));
     }
+}
+
+/// A connection whose first request is delayed, as if the queue of redis-rs were full.
+#[derive(Clone)]
+struct Crowded(ConnectionManager, Arc<AtomicBool>);
+
+impl Crowded {
+    async fn wait_for_room(&self) {
+        if self.1.swap(false, Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+impl ConnectionLike for Crowded {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        Box::pin(async move {
+            self.wait_for_room().await;
+            self.0.req_packed_command(command).await
+        })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        commands: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        Box::pin(async move {
+            self.wait_for_room().await;
+            self.0.req_packed_commands(commands, offset, count).await
+        })
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}
+
+/// Otherwise a release could overtake its acquire, and leave the key for a whole lease.
+#[test]
+fn commands_keep_their_order_on_a_crowded_connection() {
+    let server = Server::start(&Options::new());
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let connection = client.get_connection_manager().await.unwrap();
+        let mut stream = quorlock_redis::stream(Crowded(connection, Arc::new(true.into())));
+        let command = redis::cmd("INCR").arg("counter").get_packed_command();
+        for _ in 0..2 {
+            poll_fn(|cx| stream.poll_write(cx, &command)).await.unwrap();
+        }
+        for expected in [b":1\r\n", b":2\r\n"] {
+            let mut reply = [0; 4];
+            poll_fn(|cx| stream.poll_read(cx, &mut reply))
+                .await
+                .unwrap();
+            assert_eq!(&reply, expected);
+        }
+    });
 }

@@ -84,6 +84,8 @@ pub fn replies_are_read_before_time_is_up(adapter: &dyn Adapter) {
         troubled.thaw();
         let guard = block_on(acquire).unwrap();
         assert_eq!(guard.grant().rounds, 1);
+        // on a connection of redis-rs, the next acquire is sent only after the replies to this release
+        block_on(guard.release());
     }
 }
 
