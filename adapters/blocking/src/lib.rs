@@ -62,8 +62,8 @@ impl BlockingClient {
         block_on(self.0.unlock(key))
     }
 
-    /// Takes over a lock that another process has [detached](BlockingGuard::detach), with a new fencing token. At most one process gets
-    /// it.
+    /// Takes over a lock that another process has [detached](BlockingGuard::detach), with a new fencing token. At most one
+    /// process gets it.
     ///
     /// # Errors
     /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, you can use the ticket
@@ -223,8 +223,8 @@ impl BlockingGuard {
         self.lost_within(Duration::ZERO).map_or(Ok(done), Err)
     }
 
-    /// Leaves the lock to another process, which [adopts](BlockingClient::adopt) it with this ticket. If no process does, the lock ends
-    /// with its lease.
+    /// Leaves the lock to another process, which [adopts](BlockingClient::adopt) it with this ticket. If no process does, the
+    /// lock ends with its lease.
     ///
     /// # Errors
     /// The lock is lost, or it has several keys.

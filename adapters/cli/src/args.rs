@@ -373,14 +373,15 @@ pub(crate) struct RunArgs {
         value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) embedded: Option<u8>,
 
-    /// The length of the lease, at most --max-ttl. quorlock renews it while CMD runs [default: 10s, or --max-ttl if that is shorter].
+    /// The length of the lease, at most --max-ttl. quorlock renews it while CMD runs [default: 10s, or --max-ttl if that is
+    /// shorter].
     #[arg(long, value_parser = ttl)]
     ttl: Option<Ttl>,
 
     /// How long to wait for the lock: a duration, a number of seconds, or forever.
     ///
-    /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every and no --wait, quorlock waits
-    /// up to half of the interval while another host runs CMD.
+    /// 0 is a single try. The default is 60s, which is longer than the quarantine of new servers. With --every and no --wait,
+    /// quorlock waits up to half of the interval while another host runs CMD.
     #[arg(long, short, value_parser = wait)]
     wait: Option<Duration>,
 

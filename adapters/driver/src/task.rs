@@ -106,7 +106,6 @@ impl Driver {
     fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> Activity {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
-
         let now = client.runtime.now();
         for connection in connections.iter_mut() {
             connection.receive(cx, &mut self.scratch, now);

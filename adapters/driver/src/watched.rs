@@ -73,8 +73,8 @@ impl<S> Watched<S> {
         poll_fn(move |cx| waiter.poll(cx, &mut check))
     }
 
-    /// Returns the value of `check`, or stores the waker until the next change. `entry` names this waker, and is `None` at first. Pass it to
-    /// [`forget`](Self::forget) in the end.
+    /// Returns the value of `check`, or stores the waker until the next change. `entry` names this waker, and is `None` at first.
+    /// Pass it to [`forget`](Self::forget) in the end.
     pub(crate) fn poll<T>(
         &self,
         cx: &Context<'_>,

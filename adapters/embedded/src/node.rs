@@ -94,7 +94,8 @@ pub enum StoredKeys {
 /// Why [`Node::handle_input`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The output has reached [`ServerLimits::output`](crate::ServerLimits::output). Take it and call again; more input is not needed.
+    /// The output has reached [`ServerLimits::output`](crate::ServerLimits::output). Take it and call again; more input is not
+    /// needed.
     Full,
     /// All complete requests are answered.
     Idle,

@@ -60,7 +60,8 @@ pub(crate) struct Lease {
     needed: usize,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
     keys_end: Instant,
-    /// The end of the longest lease that the caller has asked for. Unlike `keys_end`, it does not move while a shorter one is renewed.
+    /// The end of the longest lease that the caller has asked for. Unlike `keys_end`, it does not move while a shorter one is
+    /// renewed.
     wanted_until: Instant,
     /// When the next renewal starts, or `NEVER`.
     renew_at: Instant,

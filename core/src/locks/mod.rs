@@ -52,9 +52,9 @@ const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// All locks of one client over one group of nodes, for programs with their own Redis client.
 ///
-/// [`CoreClient`](crate::CoreClient) is built on this. If you have a Redis client, you can use `Locks` alone. Send each [`Command`] to
-/// the nodes that it names, encoded with the [`options`](Self::options) of each node. Return each [`Answer`] with the id of the
-/// command, after you have passed the time of the server to [`handle_clock`](Self::handle_clock). Call
+/// [`CoreClient`](crate::CoreClient) is built on this. If you have a Redis client, you can use `Locks` alone. Send each
+/// [`Command`] to the nodes that it names, encoded with the [`options`](Self::options) of each node. Return each [`Answer`] with
+/// the id of the command, after you have passed the time of the server to [`handle_clock`](Self::handle_clock). Call
 /// [`handle_node`](Self::handle_node) when a node connects or disconnects. With [`Config::replication`], some commands need a
 /// second question: see [`Replication`](crate::Replication).
 ///

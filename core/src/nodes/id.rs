@@ -34,8 +34,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A connection to a node. Each connection of a [`CoreClient`](crate::CoreClient) has a different name. So the client can recognise and
-/// ignore late input from a connection that was replaced.
+/// A connection to a node. Each connection of a [`CoreClient`](crate::CoreClient) has a different name. So the client can
+/// recognise and ignore late input from a connection that was replaced.
 ///
 /// As an integer, it fits where event loops keep a token: mio's `Token`, the data of an epoll or `io_uring` entry, or a C
 /// interface.

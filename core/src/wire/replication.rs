@@ -17,10 +17,10 @@ use super::reply::{AcquireReply, Answer, ExtendReply, integer};
 /// The answer does not say which replicas they are. So a failover to another replica can still lose the lock, unless you require
 /// all replicas. If replicas are slow, each command blocks its connection for up to `timeout`.
 ///
-/// [`CoreClient`](crate::CoreClient) does everything that this needs. If you use [`Locks`](crate::commands::Locks) with your own Redis
-/// client, send [`encode`](Self::encode) directly after each command that [`is_for`](Self::is_for) names, on the same connection.
-/// If [`needs_own_write`](Self::needs_own_write) is true, send it only after the answer to the command. Then pass both answers to
-/// [`judge`](Self::judge), which returns the vote. If the connection ends between the two answers, the answer is
+/// [`CoreClient`](crate::CoreClient) does everything that this needs. If you use [`Locks`](crate::commands::Locks) with your own
+/// Redis client, send [`encode`](Self::encode) directly after each command that [`is_for`](Self::is_for) names, on the same
+/// connection. If [`needs_own_write`](Self::needs_own_write) is true, send it only after the answer to the command. Then pass
+/// both answers to [`judge`](Self::judge), which returns the vote. If the connection ends between the two answers, the answer is
 /// [`CommandError::ConnectionLost`](crate::CommandError).
 ///
 /// ```

@@ -75,7 +75,7 @@ fn play(copy: &Path, faults: &[&Fault]) -> (bool, String) {
     let setting = "profile.dev.package.quorlock-resp.codegen-units=1";
     let output = Command::new("cargo")
         .args(["test", "--profile=dev", "--workspace", "--test", "scenarios"])
-.args(["--config", setting, "--"])
+        .args(["--config", setting, "--"])
         .args(names)
         .current_dir(copy)
         .env("CARGO_TARGET_DIR", copy.join("target"))
