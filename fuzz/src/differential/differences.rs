@@ -1,6 +1,6 @@
 //! Intended differences between our decoder and others. Any other difference is a finding.
 
-use quorlock_resp::{DecodeError, DecodeErrorKind};
+use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits};
 
 use super::Read;
 use super::peers::Said;
@@ -117,12 +117,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         peers: RESP_RS,
         reason: "a verbatim format is any three bytes; resp-rs wants no colon among them",
         example: "=5\r\na:b:c\r\n",
-        applies: |case| {
-            accepted(
-                case,
-                |it| matches!(it, Tree::Verbatim(format, _) if format.contains(&b':')),
-            )
-        },
+        applies: colon_in_format,
     },
 ];
 
@@ -178,6 +173,17 @@ fn in_line(case: &Case<'_>) -> bool {
 fn pieces(case: &Case<'_>) -> bool {
     let stray = split_line(case).is_some_and(|(first, _)| b".;".contains(&first));
     stray || case.input.windows(3).any(|bytes| bytes == b"?\r\n")
+}
+
+/// Whether the other decoder refused a frame that has a verbatim string with a colon in its format. This reads the bytes, because
+/// the string may be in an attribute, and a tree has none.
+fn colon_in_format(case: &Case<'_>) -> bool {
+    let (Ok(Some(read)), Said::Refused) = (case.ours, case.theirs) else {
+        return false;
+    };
+    (0..read.length).any(|start| {
+  let part = super::read(&case.input[start..read.length], DecodeLimits::DEFAULT);
+  matches!(part, Ok(Some(Read { tree: Tree::Verbatim(format, _), .. })) if format.contains(&b':')) })
 }
 
 /// Whether our decoder accepted the input, and its value contains one like this.
