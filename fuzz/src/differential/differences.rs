@@ -119,6 +119,12 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         example: "=5\r\na:b:c\r\n",
         applies: colon_in_format,
     },
+    Difference {
+        peers: RESP_RS,
+        reason: "servers before 7.2 print nan as their C library does, with bits in parentheses",
+        example: ",nan(0x8000000000000)\r\n",
+        applies: nan_with_bits,
+    },
 ];
 
 /// The row that explains this difference.
@@ -184,6 +190,17 @@ fn colon_in_format(case: &Case<'_>) -> bool {
     (0..read.length).any(|start| {
   let part = super::read(&case.input[start..read.length], DecodeLimits::DEFAULT);
   matches!(part, Ok(Some(Read { tree: Tree::Verbatim(format, _), .. })) if format.contains(&b':')) })
+}
+
+/// Whether the other decoder refused a frame that has `nan(..)`.
+fn nan_with_bits(case: &Case<'_>) -> bool {
+    let (Ok(Some(read)), Said::Refused) = (case.ours, case.theirs) else {
+        return false;
+    };
+    let frame = String::from_utf8_lossy(&case.input[..read.length]).to_ascii_lowercase();
+    [",nan(", ",-nan(", ",+nan("]
+        .iter()
+        .any(|start| frame.contains(start))
 }
 
 /// Whether our decoder accepted the input, and its value contains one like this.
