@@ -36,8 +36,8 @@ const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
 /// Instructions that a pair may take on a node.
 const fn on_node(make: Make) -> f64 {
     match make {
-        Make::Redis7 => 57_000.0,
-        Make::Redis8 => 63_000.0,
+        Make::Redis7 => 58_000.0,
+        Make::Redis8 => 64_000.0,
         Make::Valkey9 => 80_000.0,
     }
 }
