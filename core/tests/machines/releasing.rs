@@ -37,19 +37,21 @@ fn verified_at_a_quorum_and_the_slow_node_still_gets_it() {
 }
 
 #[test]
-fn a_release_whose_reply_was_lost_is_repeated_and_confirmed_by_gone() {
-    let mut world = World::new(1);
-    let lock = world.hold();
-    world.set.release(world.now, lock).unwrap();
-    let release = world.command(Operation::Release);
-    world.down(0);
-    world.answer(0, &release, Said::ConnectionLost);
-    world.no_command();
-    world.ready(0);
-    let again = world.command(Operation::Release);
-    assert_eq!(again.owner, release.owner);
-    world.answer(0, &again, Said::Missing);
-    assert_eq!(released(world.event()).verdict, Verdict::Verified);
+fn a_release_whose_reply_was_lost_is_repeated_and_may_find_no_key_or_the_next_holder() {
+    for found in [Said::Missing, held(TTL)] {
+        let mut world = World::new(1);
+        let lock = world.hold();
+        world.set.release(world.now, lock).unwrap();
+        let release = world.command(Operation::Release);
+        world.down(0);
+        world.answer(0, &release, Said::ConnectionLost);
+        world.no_command();
+        world.ready(0);
+        let again = world.command(Operation::Release);
+        assert_eq!(again.owner, release.owner);
+        world.answer(0, &again, found);
+        assert_eq!(released(world.event()).verdict, Verdict::Verified);
+    }
 }
 
 #[test]
@@ -982,18 +984,4 @@ fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
         world.set.close(world.now, Instant::NEVER);
         assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
     }
-}
-
-#[test]
-fn a_repeated_release_may_find_the_next_holder() {
-    let mut world = World::new(1);
-    let lock = world.hold();
-    world.set.release(world.now, lock).unwrap();
-    let release = world.command(Operation::Release);
-    world.down(0);
-    world.answer(0, &release, Said::ConnectionLost);
-    world.ready(0);
-    let again = world.command(Operation::Release);
-    world.answer(0, &again, held(TTL));
-    assert_eq!(released(world.event()).verdict, Verdict::Verified);
 }
