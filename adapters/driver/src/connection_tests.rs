@@ -170,4 +170,5 @@ fn what_belongs_to_an_old_connection_is_forgotten() {
     assert!(connection.input.is_empty() && connection.output.is_empty());
     let news = receive(&mut connection);
     assert!(!news.received && news.failed.is_none());
+    assert!(!news.connected && !news.probed && news.credentials.is_none());
 }
