@@ -47,7 +47,7 @@ pub enum Event {
     ExtendFailed(ExtendFailed),
     /// The lease was renewed.
     Extended(Extended),
-    /// The answers to [`inspect`](crate::CoreClient::inspect): who holds a lock.
+    /// The nodes have answered [`inspect`](crate::CoreClient::inspect). Their answers name the holder of the lock.
     Inspected(Inspected),
     /// The lock is no longer held, although it was not released.
     Lost(LeaseLost),

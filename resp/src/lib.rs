@@ -4,8 +4,8 @@
 //! reply borrowed ([`Reply`]) or owned ([`Frame`]). [`CommandDecoder`] reads what a client sends. [`encode`] appends
 //! commands and replies to a buffer.
 //!
-//! The decoders do not recurse, have a [limit](DecodeLimits) for everything, and allocate nothing for elements that are only
-//! announced. An error has the position of the wrong byte.
+//! The decoders do not recurse, and they refuse input that exceeds the [limits](DecodeLimits). They allocate memory for an
+//! element only when it arrives. An error has the position of the wrong byte.
 //!
 //! ```
 //! use bytes::BytesMut;

@@ -215,7 +215,7 @@ impl Builder {
     }
 
     /// Sets the name of this client in the `CLIENT LIST` of the servers (default `quorlock`). The client appends `@` and eight
-    /// hex digits. Its owner texts begin with the same digits, so `quorlock list` can show who holds a lock.
+    /// hex digits. The client also stores these digits in each lock that it holds. `quorlock list` uses them to name the holder.
     ///
     /// Servers accept only visible ASCII characters, so spaces and all others become `_`.
     #[must_use]

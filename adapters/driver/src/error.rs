@@ -42,7 +42,7 @@ pub enum BuildError {
 /// Why a URL can't be used to find a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedFault {
-    /// The URLs of one cluster differ in user, password or database.
+    /// The URLs of one cluster differ in user, password, database or the use of TLS.
     #[error(
         "all nodes of a cluster need the same user, password and database, and all or none must use TLS"
     )]
