@@ -151,7 +151,7 @@ impl Store {
     pub(crate) fn push(
         &mut self,
         key: &Key,
-        elements: &[&Bytes],
+        elements: &[Bytes],
         end: ListEnd,
         now: ServerTime,
     ) -> Result<usize, Failure> {
@@ -461,15 +461,21 @@ mod tests {
     fn lists_grow_at_both_ends_up_to_the_limit() {
         let mut store = Store::new(SMALL);
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-        assert_eq!(store.push(&key("l"), &[&a], ListEnd::Right, at(0)), Ok(1));
-        assert_eq!(store.push(&key("l"), &[&b], ListEnd::Left, at(0)), Ok(2));
+        assert_eq!(
+            store.push(&key("l"), core::slice::from_ref(&a), ListEnd::Right, at(0)),
+            Ok(1)
+        );
+        assert_eq!(
+            store.push(&key("l"), core::slice::from_ref(&b), ListEnd::Left, at(0)),
+            Ok(2)
+        );
         assert_eq!(
             store.value(&key("l"), at(0)),
             Some(&Data::List([b, a.clone()].into()))
         );
         assert_eq!(store.used(), 1 + OVERHEAD + 2 * (1 + OVERHEAD));
 
-        let many = vec![&a; 20];
+        let many = vec![a.clone(); 20];
         assert_eq!(
             store.push(&key("m"), &many, ListEnd::Right, at(0)),
             Err(Failure::OUT_OF_MEMORY)
@@ -479,7 +485,7 @@ mod tests {
             .insert(&key("s"), text("v"), Expiry::Never, at(0))
             .unwrap();
         assert_eq!(
-            store.push(&key("s"), &[&a], ListEnd::Right, at(0)),
+            store.push(&key("s"), core::slice::from_ref(&a), ListEnd::Right, at(0)),
             Err(Failure::WRONG_TYPE)
         );
     }

@@ -254,8 +254,7 @@ pub(super) fn rpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> Co
 
 fn push(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes], end: ListEnd) -> CommandResult {
     let key = call.key(name);
-    let elements: Vec<&Bytes> = elements.iter().collect();
-    Ok(call.data.store.push(&key, &elements, end, call.now)?.into())
+    Ok(call.data.store.push(&key, elements, end, call.now)?.into())
 }
 
 /// `LRANGE key start stop`. Both ends are included. Negative numbers count from the end of the list.
