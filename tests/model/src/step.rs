@@ -3,9 +3,7 @@
 use core::fmt;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{
-    Answer, Command, Instruction as Asked, NextStep, NodeState, Operation,
-};
+use quorlock_core::commands::{Answer, Command, Instruction, NextStep, NodeState, Operation};
 use quorlock_core::{CommandError, Event, NodeId, Problem};
 
 use crate::client::Client;
@@ -310,13 +308,17 @@ impl World {
     fn send(&mut self, who: Who, command: &Command) {
         // clients of the model neither wait nor arm nodes, and they read clocks only when a connection begins
         let owner = match &command.instruction {
-            Asked::Acquire(claim)
-            | Asked::Count(claim)
-            | Asked::HandOver { to: claim, .. }
-            | Asked::Repair(claim)
-            | Asked::Set(claim) => claim.owner,
-            Asked::Extend { owner, .. } | Asked::Release { owner, .. } => *owner,
-            Asked::Arm | Asked::Clock | Asked::Inspect | Asked::Subscribe | Asked::Unsubscribe => {
+            Instruction::Acquire(claim)
+            | Instruction::Count(claim)
+            | Instruction::HandOver { to: claim, .. }
+            | Instruction::Repair(claim)
+            | Instruction::Set(claim) => claim.owner,
+            Instruction::Extend { owner, .. } | Instruction::Release { owner, .. } => *owner,
+            Instruction::Arm
+            | Instruction::Clock
+            | Instruction::Inspect
+            | Instruction::Subscribe
+            | Instruction::Unsubscribe => {
                 return;
             }
         };
