@@ -324,12 +324,12 @@ impl Transport {
                 break;
             }
             match stream.poll_write(cx, &self.output) {
-                Poll::Ready(Ok(0)) => self.stop_writing(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(Ok(0)) => self.stop_writing(cx, io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(len)) => {
                     self.output.advance(len.min(self.output.len()));
                     self.flood.wrote(len);
                 }
-                Poll::Ready(Err(error)) => self.stop_writing(error),
+                Poll::Ready(Err(error)) => self.stop_writing(cx, error),
                 Poll::Pending => break,
             }
         }
@@ -359,7 +359,9 @@ impl Transport {
         mem::take(&mut self.news)
     }
 
-    fn stop_writing(&mut self, error: io::Error) {
+    /// Also wakes the task, which may be asleep while a caller writes.
+    fn stop_writing(&mut self, cx: &Context<'_>, error: io::Error) {
+        cx.waker().wake_by_ref();
         self.broken = Some(error);
         self.read = false;
     }

@@ -95,6 +95,10 @@ pub(crate) struct Shared {
     waker: Option<Waker>,
     /// The task was woken, and has not looked for work yet.
     woken: bool,
+    /// The task runs at this time even if nothing wakes it. `None` if it may sleep for long.
+    pub(crate) runs_at: Option<Instant>,
+    /// The next request will probably come alone, because the last results were for few callers.
+    pub(crate) is_quiet: bool,
     /// The client's task has ended.
     pub(crate) ended: bool,
 }
@@ -131,6 +135,8 @@ impl ClientState {
                 inspected: 0,
                 waker: None,
                 woken: false,
+                runs_at: None,
+                is_quiet: true,
                 ended: false,
             }),
         }
@@ -326,8 +332,8 @@ impl ClientState {
 
     /// Calls `work` with the core and the current time, and then wakes the tasks that it has named.
     ///
-    /// If the client has at most one lock, there are no other requests to gather. Then the caller writes to the nodes at once,
-    /// which saves the time until the client's task runs.
+    /// If there are no other requests to gather, the caller writes to the nodes itself, and the client's task sleeps until
+    /// they answer. That saves a switch between threads.
     pub(crate) fn with_core<T>(
         &self,
         work: impl FnOnce(&mut Shared, Instant, &mut Wakers) -> T,
@@ -336,15 +342,18 @@ impl ClientState {
         let mut shared = self.lock();
         let now = self.now();
         let result = work(&mut shared, now, &mut wakers);
-        if !shared.woken {
+        let mut is_sent = true;
+        if (shared.is_quiet || shared.locks.len() <= 1) && shared.needs_task(now) {
+            shared.is_quiet = false;
+            drop(shared);
+            is_sent = self.send() == Some(true);
+            shared = self.lock();
+        }
+        if !shared.woken && (!is_sent || shared.needs_task(now)) {
             shared.woken = true;
             wakers.extend(shared.waker.clone());
         }
-        let is_alone = shared.locks.len() <= 1;
         drop(shared);
-        if is_alone {
-            self.send();
-        }
         wake(&mut wakers);
         result
     }
@@ -379,6 +388,12 @@ impl Shared {
         let errors = failed.iter().filter_map(error).collect();
         state.deliver(event, errors, wakers);
         Some(state)
+    }
+
+    /// Whether the core has work that is due before the task runs by itself.
+    fn needs_task(&self, now: Instant) -> bool {
+        let due = self.core.poll_timeout().unwrap_or(Instant::NEVER);
+        self.runs_at.is_none_or(|at| at <= now || due < at)
     }
 
     /// Whether the client has a lock, waits for one, or releases one.

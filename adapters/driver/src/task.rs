@@ -38,6 +38,9 @@ const SCRATCH: usize = 16 * 1024;
 /// The most events in one turn. The task wakes their waiters before it takes more events.
 const EVENTS: usize = 128;
 
+/// The client is quiet if a turn wakes at most this many callers. A handover wakes two.
+const FEW: usize = 2;
+
 /// The pause for a node that sends without end. Meanwhile, the runtime polls its sockets and timers, and runs other tasks.
 const REST: Duration = Duration::from_millis(1);
 
@@ -59,6 +62,8 @@ pub(crate) struct Driver {
     effects: Effects,
     /// Whether other tasks have run since the last turn. Those that were just woken may have made new requests.
     gathered: bool,
+    /// The last results were for few callers, so there are no requests to gather.
+    is_quiet: bool,
     /// Counts the turns without a sleep. At [`TURNS`], the task handles timeouts even if input is left.
     turns: usize,
 }
@@ -98,6 +103,7 @@ impl Driver {
             closed: false,
             effects: Effects::default(),
             gathered: false,
+            is_quiet: true,
             turns: 0,
         }
     }
@@ -207,6 +213,11 @@ impl Driver {
         }
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();
+        shared.runs_at = self.deadline.filter(|at| *at <= now + WATCH);
+        if !effects.wakers.is_empty() {
+            self.is_quiet = effects.wakers.len() <= FEW;
+            shared.is_quiet = self.is_quiet;
+        }
     }
 
     /// Connects to a node, disconnects from it, or probes it.
@@ -296,7 +307,7 @@ impl Future for Driver {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         // Other tasks may be about to make requests. If they run first, one write to each node carries all of them.
-        if !this.gathered {
+        if !this.gathered && !this.is_quiet {
             this.gathered = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
