@@ -111,6 +111,7 @@ impl Guard {
         match released.await {
             Some((released, errors)) => {
                 self.is_released = true;
+                client.relay.wake_all();
                 Release::new(&released, errors, client)
             }
             None => Release::unknown(self.valid_until(), client.names()),

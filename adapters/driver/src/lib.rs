@@ -33,6 +33,7 @@ mod login;
 mod metrics;
 mod node_url;
 mod nodes;
+mod relay;
 mod request;
 mod runtime;
 mod sentinels;

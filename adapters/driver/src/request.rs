@@ -156,6 +156,7 @@ impl Request {
     async fn wait(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
         let mut pending = self.start(wait)?;
         let outcome = pending.outcome().await;
+        self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
         match outcome {
             Outcome::Granted(acquired) if now < acquired.valid_until => {

@@ -25,6 +25,7 @@ use crate::connection::Transport;
 use crate::error::LostCause;
 use crate::login::Provider;
 use crate::metrics::Metrics;
+use crate::relay::Relay;
 use crate::runtime::Runtime;
 use crate::tls::Tls;
 use crate::watched::{Wakers, Watched, wake};
@@ -71,6 +72,7 @@ pub(crate) struct ClientState {
     /// Returns the credentials for each connection.
     pub(crate) provider: Option<Provider>,
     names: Mutex<AllNames>,
+    pub(crate) relay: Relay,
     /// How long before the end of validity a holder is told that its lock is lost.
     pub(crate) lost_notice: Duration,
     pub(crate) max_ttl: Duration,
@@ -121,6 +123,7 @@ impl ClientState {
             is_cluster,
             cluster_tls: None,
             provider: None,
+            relay: Relay::default(),
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
             max_ttl: config.max_ttl.as_duration(),
@@ -259,6 +262,7 @@ impl ClientState {
         drop(shared);
         // closes the sockets, even if there are still handles of the client
         self.connections().clear();
+        self.relay.wake_all();
         wake(&mut wakers);
         self.node_changes.change(|changes| changes.ended = true);
         let unconfirmed = NodeSet::first(self.names().len());

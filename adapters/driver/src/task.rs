@@ -81,6 +81,15 @@ struct Effects {
     connections: Vec<(Output, Option<Address>)>,
     events: Vec<(Event, Option<Arc<LockState>>)>,
     wakers: Wakers,
+    /// Callers that wait for a grant or a release; see [`relay`](crate::relay).
+    relayed: Wakers,
+}
+
+impl Effects {
+    /// The number of tasks to wake.
+    fn callers(&self) -> usize {
+        self.wakers.len() + self.relayed.len()
+    }
 }
 
 struct Activity {
@@ -117,7 +126,7 @@ impl Driver {
             connection.receive(cx, &mut self.scratch, now);
         }
         let mut effects = mem::take(&mut self.effects);
-        self.consult(&mut connections, last, &mut effects);
+        let now = self.consult(&mut connections, last, &mut effects);
         let mut unfinished = effects.events.len() == EVENTS || !effects.connections.is_empty();
         for (output, address) in effects.connections.drain(..) {
             self.change(&mut connections, &output, address);
@@ -130,8 +139,8 @@ impl Driver {
         let read = connections.iter().all(Transport::is_read);
         let rests = connections.iter().any(Transport::rests);
         drop(connections);
-        self.gathered = !effects.wakers.is_empty();
-        self.tell(&mut effects);
+        self.gathered = effects.callers() > 0;
+        self.tell(&mut effects, now);
         self.effects = effects;
         Activity {
             unfinished,
@@ -141,7 +150,13 @@ impl Driver {
     }
 
     /// Passes everything that has happened to the core, and collects its output. Nothing else in this task calls the core.
-    fn consult(&mut self, connections: &mut [Transport], last: bool, effects: &mut Effects) {
+    /// Returns the core's time.
+    fn consult(
+        &mut self,
+        connections: &mut [Transport],
+        last: bool,
+        effects: &mut Effects,
+    ) -> Instant {
         let client_tls = &self.client.cluster_tls;
         let mut shared = self.client.lock();
         let now = self.client.now();
@@ -186,7 +201,12 @@ impl Driver {
                     effects.connections.push((output, address));
                 }
                 Output::Event(event) => {
-                    let state = shared.deliver(&event, &mut effects.wakers);
+                    let wakers = if matches!(event, Event::Acquired(_) | Event::Released(_)) {
+                        &mut effects.relayed
+                    } else {
+                        &mut effects.wakers
+                    };
+                    let state = shared.deliver(&event, wakers);
                     effects.events.push((event, state));
                     if effects.events.len() == EVENTS {
                         break self.deadline;
@@ -214,10 +234,11 @@ impl Driver {
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();
         shared.runs_at = self.deadline.filter(|at| *at <= now + WATCH);
-        if !effects.wakers.is_empty() {
-            self.is_quiet = effects.wakers.len() <= FEW;
+        if effects.callers() > 0 {
+            self.is_quiet = effects.callers() <= FEW;
             shared.is_quiet = self.is_quiet;
         }
+        now
     }
 
     /// Connects to a node, disconnects from it, or probes it.
@@ -239,8 +260,9 @@ impl Driver {
     }
 
     /// Wakes tasks and writes to the log. Both run foreign code, so no mutex is held.
-    fn tell(&mut self, effects: &mut Effects) {
+    fn tell(&mut self, effects: &mut Effects, now: Instant) {
         wake(&mut effects.wakers);
+        self.client.relay.start(&mut effects.relayed, now);
         if effects.events.is_empty() {
             return;
         }
@@ -264,11 +286,12 @@ impl Driver {
             .for_each(Transport::wake);
     }
 
-    /// Waits for the deadline, or for the end of a node's pause. Ready if the loop must go on at once.
+    /// Waits for the deadline of the core or the relay, or for the end of a node's pause. Ready if the loop must go on at once.
     fn sleep(&mut self, cx: &mut Context<'_>, rests: bool) -> Poll<()> {
         let now = self.client.now();
         let rested = rests.then(|| now + REST);
-        match self.deadline.into_iter().chain(rested).min() {
+        let deadlines = [self.deadline, rested, self.client.relay.deadline()];
+        match deadlines.into_iter().flatten().min() {
             None => Poll::Pending,
             Some(at) if at <= now && at <= self.looked_at => Poll::Ready(()),
             Some(at) => self.poll_alarm(cx, at.max(now)),

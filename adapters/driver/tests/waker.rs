@@ -1,28 +1,40 @@
-//! The client's task notices every request, whenever it comes.
+//! The client's task and its callers wake each other when they must, and not more often. The tests poll all futures by hand.
 #![allow(missing_docs, clippy::unwrap_used, reason = "tests")]
 
 use core::fmt;
-use core::future::{self, Future};
+use core::future::Future;
 use core::net::SocketAddr;
 use core::pin::Pin;
-use core::sync::atomic::{AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::task::Wake;
+use std::thread;
 use std::time::Instant;
 
-use quorlock_driver::{Builder, Runtime, Stream, Task, Timer};
+use quorlock_driver::{Builder, Client, Guard, Runtime, Stream, Task, Timer};
+use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 
-/// Runs when the task polls its timer, which is the last thing it does before it sleeps.
-type Interruption = Box<dyn FnOnce() + Send>;
+/// A runtime with one node in memory. Its sockets and timers never wake a task.
+#[derive(Clone, Default)]
+struct ByHand(Arc<Mutex<Controls>>);
 
-/// A runtime that connects to nothing. The test polls the task itself.
 #[derive(Default)]
-struct ByHand {
-    task: Mutex<Option<Task>>,
-    interruption: Arc<Mutex<Option<Interruption>>>,
+struct Controls {
+    task: Option<Task>,
+    /// Runs when the task polls its timer, which is the last thing it does before it sleeps.
+    interruption: Option<Box<dyn FnOnce() + Send>>,
+    timer: Option<Instant>,
+    writes: usize,
+    writes_fail: bool,
+}
+
+impl ByHand {
+    fn with<T>(&self, act: impl FnOnce(&mut Controls) -> T) -> T {
+        act(&mut self.0.lock().unwrap())
+    }
 }
 
 impl fmt::Debug for ByHand {
@@ -33,85 +45,187 @@ impl fmt::Debug for ByHand {
 
 #[async_trait::async_trait]
 impl Runtime for ByHand {
-    async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
-        future::pending().await
+    async fn resolve(&self, _: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![([127, 0, 0, 1], port).into()])
     }
 
     async fn connect_tcp(&self, _: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        future::pending().await
-    }
-
-    async fn connect_unix(&self, _: &Path) -> io::Result<Box<dyn Stream>> {
-        future::pending().await
+        let now = ServerTime::from_micros(1_700_000_000_000_000);
+        let node = MemoryNode::new(ServerConfig::default(), now);
+        Ok(Box::new(Socket(node.connect().unwrap(), self.clone())))
     }
 
     fn spawn(&self, task: Task) {
-        *self.task.lock().unwrap() = Some(task);
+        self.with(|it| it.task = Some(task));
     }
 
-    fn timer(&self, _: Instant) -> Pin<Box<dyn Timer>> {
-        Box::pin(Interrupted(Arc::clone(&self.interruption)))
+    fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
+        self.with(|it| it.timer = Some(at));
+        Box::pin(self.clone())
     }
 }
 
-struct Interrupted(Arc<Mutex<Option<Interruption>>>);
-
-impl Future for Interrupted {
+impl Future for ByHand {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        let interruption = self.0.lock().unwrap().take();
-        if let Some(interrupt) = interruption {
+        if let Some(interrupt) = self.with(|it| it.interruption.take()) {
             interrupt();
         }
         Poll::Pending
     }
 }
 
-impl Timer for Interrupted {
-    fn reset(self: Pin<&mut Self>, _: Instant) {}
+impl Timer for ByHand {
+    fn reset(self: Pin<&mut Self>, at: Instant) {
+        self.with(|it| it.timer = Some(at));
+    }
+}
+
+struct Socket(MemoryConnection, ByHand);
+
+impl Stream for Socket {
+    fn poll_read(&mut self, _: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        match &*self.0.receive() {
+            [] => Poll::Pending,
+            mut answers => Poll::Ready(io::Read::read(&mut answers, buffer)),
+        }
+    }
+
+    fn poll_write(&mut self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.1.with(|it| it.writes_fail) {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        self.1.with(|it| it.writes += 1);
+        self.0.send(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
 }
 
 #[derive(Default)]
-struct Woken(AtomicUsize);
+struct Woken(AtomicBool);
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.store(true, SeqCst);
     }
 }
 
-#[test]
-fn an_order_that_comes_after_the_task_has_looked_wakes_it() {
-    let runtime = Arc::new(ByHand::default());
-    let shared: Arc<dyn Runtime> = Arc::clone(&runtime) as _;
-    let client = Builder::new(move || Ok(shared))
-        .nodes(["redis://127.0.0.1:1"])
-        .unwrap()
-        .build()
-        .unwrap();
-    let mut task = runtime.task.lock().unwrap().take().unwrap();
-    let woken = Arc::new(Woken::default());
-    let waker = Waker::from(Arc::clone(&woken));
+/// A future, and whether it was woken since its last poll.
+struct Polled<T>(Pin<Box<dyn Future<Output = T> + Send>>, Arc<Woken>);
 
-    let mut acquisition = Box::pin(async move { client.lock("key").try_acquire().await.is_ok() });
-    let order = move || {
-        let mut cx = Context::from_waker(Waker::noop());
-        assert!(acquisition.as_mut().poll(&mut cx).is_pending());
-        // dropping the future would cancel the request, which is another event
-        core::mem::forget(acquisition);
-    };
-    *runtime.interruption.lock().unwrap() = Some(Box::new(order));
-
-    // the task lets other tasks run first
-    for _ in 0..2 {
-        woken.0.store(0, Ordering::Relaxed);
-        let poll = task.as_mut().poll(&mut Context::from_waker(&waker));
-        assert!(poll.is_pending());
+impl<T> Polled<T> {
+    fn start(future: impl Future<Output = T> + Send + 'static) -> Self {
+        let mut polled = Self(Box::pin(future), Arc::default());
+        assert!(polled.poll().is_none());
+        polled
     }
-    assert!(
-        runtime.interruption.lock().unwrap().is_none(),
-        "the task has slept"
-    );
-    assert_eq!(woken.0.load(Ordering::Relaxed), 1, "times woken");
+
+    fn poll(&mut self) -> Option<T> {
+        self.1.0.store(false, SeqCst);
+        let waker = Waker::from(Arc::clone(&self.1));
+        match self.0.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Pending => None,
+            Poll::Ready(output) => Some(output),
+        }
+    }
+
+    fn is_woken(&self) -> bool {
+        self.1.0.load(SeqCst)
+    }
+
+    /// Polls this future until it has woken the other one.
+    fn run_until<O>(&mut self, other: &Polled<O>) {
+        assert!((0..20).any(|_| self.poll().is_none() && other.is_woken()));
+    }
+}
+
+const LONG: Duration = Duration::from_mins(1);
+const SHORT: Duration = Duration::from_millis(1);
+
+fn acquire(client: &Client, key: u8, patience: Duration) -> Polled<Guard> {
+    let acquisition = client.lock([key]).acquire_within(patience);
+    Polled::start(async { acquisition.await.unwrap() })
+}
+
+/// A client that holds one lock, and its sleeping task.
+fn start() -> (ByHand, Client, Polled<()>, Guard) {
+    let runtime = ByHand::default();
+    let shared = runtime.clone();
+    let builder = Builder::new(move || Ok(Arc::new(shared)));
+    let client = builder.nodes(["127.0.0.1:1"]).unwrap().build().unwrap();
+    let mut task = Polled::start(runtime.with(|it| it.task.take().unwrap()));
+    let mut first = acquire(&client, 0, LONG);
+    task.run_until(&first);
+    assert!(!task.is_woken());
+    (runtime, client, task, first.poll().unwrap())
+}
+
+/// Ten callers whose locks are granted in the same turn.
+fn ten_grants(client: &Client, task: &mut Polled<()>) -> Vec<Polled<Guard>> {
+    // this request is written at once, and the others are gathered
+    let _alone = acquire(client, 99, LONG);
+    let callers: Vec<_> = (1..=10).map(|key| acquire(client, key, LONG)).collect();
+    task.run_until(callers.first().unwrap());
+    assert_eq!(woken(&callers), 1);
+    callers
+}
+
+fn woken<T>(callers: &[Polled<T>]) -> usize {
+    callers.iter().filter(|it| it.is_woken()).count()
+}
+
+#[test]
+fn a_request_that_comes_after_the_task_has_looked_wakes_it() {
+    let (runtime, client, mut task, _guard) = start();
+    // dropping the future would cancel the request, which is another event
+    let request = move || core::mem::forget(acquire(&client, 1, SHORT));
+    runtime.with(|it| it.interruption = Some(Box::new(request)));
+    task.poll();
+    assert!(runtime.with(|it| it.interruption.is_none()), "it has slept");
+    assert!(task.is_woken());
+}
+
+#[test]
+fn a_lone_caller_writes_while_the_task_sleeps_and_the_next_one_wakes_it() {
+    let (runtime, client, task, _guard) = start();
+    runtime.with(|it| it.writes = 0);
+    let _first = acquire(&client, 1, LONG);
+    assert_eq!((runtime.with(|it| it.writes), task.is_woken()), (1, false));
+    let _second = acquire(&client, 2, LONG);
+    assert_eq!((runtime.with(|it| it.writes), task.is_woken()), (1, true));
+}
+
+#[test]
+fn a_write_that_fails_in_a_caller_wakes_the_task() {
+    let (runtime, client, task, _guard) = start();
+    runtime.with(|it| it.writes_fail = true);
+    let _caller = acquire(&client, 1, LONG);
+    assert!(task.is_woken());
+}
+
+#[test]
+fn the_first_of_many_callers_wakes_the_others() {
+    let (_runtime, client, mut task, _guard) = start();
+    let mut callers = ten_grants(&client, &mut task);
+    let _guard = callers.remove(0).poll().unwrap();
+    assert_eq!(woken(&callers), 9);
+}
+
+#[test]
+fn the_task_wakes_the_others_if_the_first_caller_does_not_run() {
+    let (runtime, client, mut task, _guard) = start();
+    let callers = ten_grants(&client, &mut task);
+    assert!(runtime.with(|it| it.timer.unwrap()) <= Instant::now() + SHORT);
+    thread::sleep(SHORT);
+    task.run_until(callers.last().unwrap());
+    assert_eq!(woken(&callers), 10);
+}
+
+#[test]
+fn all_callers_are_woken_when_the_task_ends() {
+    let (_runtime, client, mut task, _guard) = start();
+    let callers = ten_grants(&client, &mut task);
+    drop(task);
+    assert_eq!(woken(&callers), 10);
 }
