@@ -42,7 +42,12 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let most = effort.tasks[effort.tasks.len() - 1];
     for nodes in effort.nodes {
         for tasks in effort.tasks {
-            let rounds = interleaved(&runners, &fleet[..*nodes], *tasks, effort);
+            let count = if *tasks == most {
+                effort.busy_rounds
+            } else {
+                effort.rounds
+            };
+            let rounds = interleaved(&runners, &fleet[..*nodes], *tasks, count, effort.span);
             let first = [nodes.to_string(), tasks.to_string()];
             let of = |figure: fn(&Round) -> f64| rounds.iter().map(move |it| median(it, figure));
             if *tasks == most {
@@ -74,14 +79,15 @@ fn interleaved(
     runners: &[Runner],
     servers: &[Server],
     tasks: usize,
-    effort: &Effort,
+    count: usize,
+    span: Duration,
 ) -> Vec<Vec<Round>> {
     let mut rounds = vec![Vec::new(); runners.len()];
-    for _ in 0..effort.rounds {
+    for _ in 0..count {
         for (runner, rounds) in runners.iter().zip(&mut rounds) {
             rounds.push(match runner {
-                Runner::Raw(commands) => raw::run(servers, commands, tasks, effort.span),
-                Runner::Subject(subject) => run(*subject, servers, tasks, effort.span),
+                Runner::Raw(commands) => raw::run(servers, commands, tasks, span),
+                Runner::Subject(subject) => run(*subject, servers, tasks, span),
             });
         }
     }
@@ -90,10 +96,12 @@ fn interleaved(
 
 fn run(subject: Subject, servers: &[Server], tasks: usize, span: Duration) -> Round {
     let (runtime, locks) = subject.start(&urls(servers));
-    Round::measure(servers, span, |until| {
+    let round = Round::measure(servers, span, |until| {
         let tasks = (0..tasks).map(|task| steps(locks.clone(), task, until));
         runtime.all(tasks).into_iter().sum()
-    })
+    });
+    runtime.block_on(locks.close());
+    round
 }
 
 /// Takes and releases the lock of a task. Returns how many of these steps were done in time.

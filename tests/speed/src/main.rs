@@ -81,6 +81,8 @@ struct Effort {
     nodes: &'static [usize],
     tasks: &'static [usize],
     rounds: usize,
+    /// Rounds with the most tasks, whose rates scatter most.
+    busy_rounds: usize,
     /// Length of a round.
     span: Duration,
 }
@@ -89,6 +91,7 @@ const LONG: Effort = Effort {
     nodes: &[1, 3, 5],
     tasks: &[1, 64, 1024],
     rounds: 5,
+    busy_rounds: 11,
     span: Duration::from_millis(250),
 };
 
@@ -96,6 +99,7 @@ const SHORT: Effort = Effort {
     nodes: &[1, 5],
     tasks: &[1024],
     rounds: 2,
+    busy_rounds: 2,
     span: Duration::from_millis(150),
 };
 
@@ -157,7 +161,13 @@ fn main() -> ExitCode {
             say(counts::on_server(*make, &program, &mut broken));
         }
         if wanted(Question::Free) {
-            say(free::measure(&fleet, effort));
+            // only many tasks keep a server busy, so the other makes need no more than that
+            let tasks = if *make == Make::Redis7 {
+                effort.tasks
+            } else {
+                SHORT.tasks
+            };
+            say(free::measure(&fleet, &Effort { tasks, ..*effort }));
         }
         // what follows depends on the client more than on the server
         if *make != Make::Redis7 {

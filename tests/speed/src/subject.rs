@@ -204,6 +204,13 @@ pub(crate) enum Held {
 }
 
 impl Locks {
+    /// Waits until slow nodes have executed all releases. Otherwise they would still have these locks in the next round.
+    pub(crate) async fn close(self) {
+        if let Self::Quorlock(client) = self {
+            client.close(Duration::from_secs(5)).await;
+        }
+    }
+
     /// Waits until the lock is granted.
     pub(crate) async fn acquire(&self, key: &str) -> Held {
         match self {
