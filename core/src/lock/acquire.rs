@@ -95,18 +95,14 @@ pub(crate) enum State {
 }
 
 /// What the caller has to do after an acquisition has acted.
-#[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a box would cost an allocation for each lock"
-)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
     /// The acquisition has failed, and has reported that. The lock ends.
     Failed,
     /// The acquisition fails for this reason. With `None`, it reports why the first lock of its key queue holds it up.
     FailQueued(Option<AcquireFailure>),
-    /// The lock was granted. This lease replaces the acquisition.
-    Granted(Lease),
+    /// The open round has won. A [lease](Acquisition::lease) replaces the acquisition.
+    Granted(Validity),
     Stay,
     /// A round was lost for this reason. The lock must subscribe to releases before it waits.
     Subscribe(AcquireFailure),
@@ -566,7 +562,7 @@ impl Acquisition {
             }
             history.contention.learn(Decision::Won);
         }
-        self.hold(cx, &round, validity)
+        Next::Granted(validity)
     }
 
     /// The round has won, but the lock is granted only at `at`.
@@ -584,7 +580,11 @@ impl Acquisition {
         Next::Stay
     }
 
-    fn hold(&self, cx: &mut Context, round: &Round, validity: Validity) -> Next {
+    /// Reports the grant, and returns the lease that the open round has won.
+    pub(crate) fn lease(&self, cx: &mut Context, validity: Validity) -> Option<Lease> {
+        let State::Acquiring(round) = &self.state else {
+            return None;
+        };
         cx.emit(Event::Acquired(Acquired {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -597,7 +597,7 @@ impl Acquisition {
         }));
         let mut lease = Lease::new(cx, (self.id, self.attempt), &self.request, round, validity);
         lease.places = self.places.map(Box::new);
-        Next::Granted(lease)
+        Some(lease)
     }
 
     /// Releases what the round may have taken. Then starts the next round, or fails.

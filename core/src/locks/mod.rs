@@ -548,11 +548,12 @@ impl Locks {
                 }
             }
             Next::FailQueued(reason) => self.fail_queued(id, reason),
-            Next::Granted(lease) => {
-                if lease.keys.are_several() {
+            Next::Granted(validity) => {
+                let lock = self.table.acquisition(id);
+                if lock.is_some_and(|lock| !lock.subscriptions.is_empty()) {
                     self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 }
-                if let Some((queue, contention)) = self.table.grant(id, lease) {
+                if let Some((queue, contention)) = self.table.grant(id, &mut self.cx, validity) {
                     self.queues
                         .on_granted(&self.table, &self.cx, queue, contention);
                 }

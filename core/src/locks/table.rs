@@ -7,7 +7,7 @@ use core::mem;
 use crate::keys::{Keys, crc16};
 use crate::lock::acquire::Acquisition;
 use crate::lock::contention::Contention;
-use crate::lock::context::Context;
+use crate::lock::context::{Context, Validity};
 use crate::lock::lease::Lease;
 use crate::request::AcquireRequest;
 use crate::util::slab::{Id, Slab};
@@ -163,14 +163,20 @@ impl Table {
 
     /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, and what the lock has
     /// learned about other clients.
-    pub(super) fn grant(&mut self, id: Id, lease: Lease) -> Option<(Id, Contention)> {
+    pub(super) fn grant(
+        &mut self,
+        id: Id,
+        cx: &mut Context,
+        validity: Validity,
+    ) -> Option<(Id, Contention)> {
         self.change(id, |entry, acquisitions| {
             let Stage::Acquiring(name) = entry.stage else {
                 return None;
             };
-            let contention = acquisitions.get(name)?.history().contention;
+            let acquisition = acquisitions.get(name)?;
+            let contention = acquisition.history().contention;
+            entry.stage = Stage::Granted(acquisition.lease(cx, validity)?);
             acquisitions.remove(name);
-            entry.stage = Stage::Granted(lease);
             Some((entry.position.queue()?, contention))
         })
     }
