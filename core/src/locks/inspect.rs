@@ -137,15 +137,11 @@ impl Inspections {
 
     /// Reports the answers when they are complete.
     fn settle(&mut self, cx: &mut Context, id: Id) {
-        if let Some(inspection) = self.open.get_mut(id)
-            && inspection.pending.is_empty()
+        if self.open.get(id).is_some_and(|it| it.pending.is_empty())
+            && let Some(Inspection { mut found, .. }) = self.open.remove(id)
         {
-            inspection
-                .found
-                .nodes
-                .sort_unstable_by_key(|(node, _)| node.index());
-            cx.emit(Event::Inspected(inspection.found.clone()));
-            self.open.remove(id);
+            found.nodes.sort_unstable_by_key(|(node, _)| *node);
+            cx.emit(Event::Inspected(found));
         }
     }
 }

@@ -182,11 +182,12 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, id: Id) {
-        self.set_queue(id, None);
-        if let Some(Stage::Acquiring(name)) = self.entries.get(id).map(|entry| &entry.stage) {
-            self.acquisitions.remove(*name);
+        if let Some(entry) = self.entries.remove(id) {
+            self.leave(entry.position);
+            if let Stage::Acquiring(name) = entry.stage {
+                self.acquisitions.remove(name);
+            }
         }
-        self.entries.remove(id);
     }
 
     /// The lock that is alone with this key.
@@ -211,11 +212,16 @@ impl Table {
         let former = self.change(id, |entry, _| {
             Some(mem::replace(&mut entry.position, position))
         })?;
-        if let Position::Alone([high, low]) = former
+        self.leave(former);
+        former.queue()
+    }
+
+    /// A lock has left this position. If it was alone, other locks may use its checksum again.
+    fn leave(&mut self, position: Position) {
+        if let Position::Alone([high, low]) = position
             && let Some(similar) = self.alone.get_mut(&high)
         {
             similar.retain(|(other, _)| *other != low);
         }
-        former.queue()
     }
 }

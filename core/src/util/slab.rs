@@ -113,17 +113,14 @@ impl<T> Slab<T> {
         }
     }
 
-    /// Removes an entry, if it is still there.
-    pub(crate) fn remove(&mut self, id: Id) {
-        if let Some(slot) = self.slots.get_mut(id.index())
-            && slot.generation == id.generation
-            && slot.value.is_some()
-        {
-            slot.value = None;
-            slot.generation = slot.generation.wrapping_add(1);
-            self.free.push(id.index);
-            self.timers.set(id.index(), Instant::NEVER);
-        }
+    /// Removes an entry and returns it, if it is still there.
+    pub(crate) fn remove(&mut self, id: Id) -> Option<T> {
+        self.get(id)?;
+        self.free.push(id.index);
+        self.timers.set(id.index(), Instant::NEVER);
+        let slot = self.slots.get_mut(id.index())?;
+        slot.generation = slot.generation.wrapping_add(1);
+        slot.value.take()
     }
 
     /// The name of the entry at an index, if there is one.
