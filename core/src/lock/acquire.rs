@@ -1,12 +1,4 @@
-//! How a lock is acquired: rounds of votes, with pauses between them.
-//!
-//! ```text
-//! the leases of other owners may have ended ──┐
-//! enough nodes report that the lock is free ──┼──> the next round
-//! a node that was missing is connected ───────┘
-//! ```
-//!
-//! If too few nodes can answer, the pause grows from round to round instead.
+//! How a lock is acquired: rounds of votes. The pauses between them are in [`wait`](super::wait).
 //!
 //! # Without a script
 //!
@@ -55,13 +47,6 @@ use crate::wire::server_error::ErrorKind;
 /// takes more if other clients take and release the lock at the same time.
 const MOST_TOKENS: u32 = 8;
 
-/// Added to the end of another owner's lease. A key still exists in the millisecond in which it expires (Redis expires at `now >
-/// t`), and PTTL is rounded.
-const AFTER_EXPIRY: Duration = Duration::from_millis(2);
-
-/// The longest time after which a subscribed waiter asks again.
-const LOOK_AROUND: Duration = Duration::from_secs(4);
-
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 const SLOW_NODE: Duration = Duration::from_millis(400);
 
@@ -75,13 +60,13 @@ pub(crate) struct Acquisition {
     pub(crate) places: Option<Places>,
     pub(crate) state: State,
     /// The number of rounds. Answers to earlier rounds decide nothing.
-    attempt: u32,
+    pub(super) attempt: u32,
     /// For a lock of several keys: the key queues that pass their messages to it.
     pub(crate) subscriptions: Vec<Id>,
     /// Nodes that report every release of its keys to this client.
     pub(crate) pushed_by: NodeSet,
     /// Boxed, because most locks are free at once and need none.
-    history: Option<Box<History>>,
+    pub(super) history: Option<Box<History>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -113,11 +98,11 @@ pub(crate) enum Next {
 pub(crate) struct RetryPlan {
     pub(crate) at: Instant,
     /// Too few nodes could be reached. The round starts as soon as another node connects.
-    no_quorum: bool,
+    pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
-    held_on: NodeSet,
+    pub(super) held_on: NodeSet,
     /// A node has named this waiter as the next one in its queue.
-    our_turn: bool,
+    pub(super) our_turn: bool,
 }
 
 impl RetryPlan {
@@ -164,7 +149,7 @@ impl Acquisition {
     }
 
     /// The name of this lock in the fair queues, if it has asked for a place.
-    fn waiter(&self) -> Option<WaiterId> {
+    pub(super) fn waiter(&self) -> Option<WaiterId> {
         self.places?.queue.waiter
     }
 
@@ -685,7 +670,7 @@ impl Acquisition {
 
     /// Starts a round that keeps the votes of this one: where the lock was granted, the new owner takes it over. The new round
     /// needs a new token, because the counters of the other nodes may have passed the old one.
-    fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
+    pub(super) fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
         };
@@ -763,7 +748,7 @@ impl Acquisition {
         }
     }
 
-    fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
+    pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -774,7 +759,7 @@ impl Acquisition {
     }
 
     /// Why a round has not won.
-    fn failure(&self, cx: &Context, round: &Round) -> AcquireFailure {
+    pub(super) fn failure(&self, cx: &Context, round: &Round) -> AcquireFailure {
         let rejects = |node: &NodeId| {
             let problem = self.problem_in(cx, round, *node);
             problem.is_some_and(|problem| problem.is_permanent())
@@ -827,202 +812,6 @@ impl Acquisition {
             Some(round) => (Some(self.failure(cx, &round)), self.problems(cx, &round)),
             None => (None, Vec::new()),
         }
-    }
-
-    /// Waits for the next round after a lost one.
-    pub(crate) fn back_off(&mut self, cx: &mut Context, reason: AcquireFailure) -> Next {
-        let Some(round) = self.history().last_round else {
-            return Next::Stay;
-        };
-        let held_on = round.held_on();
-        let mut at = cx.now + self.pause(cx, held_on, reason);
-        let our_turn = self.waiter().is_some() && !round.freed.is_empty();
-        if our_turn && self.could_win_without(cx, held_on) {
-            // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
-            at = cx.now;
-        } else if our_turn {
-            at = at.min(soon(cx));
-        }
-        self.state = State::BackingOff(RetryPlan {
-            at,
-            no_quorum: reason == AcquireFailure::Unreachable && !round.redirects.any(),
-            held_on,
-            our_turn,
-        });
-        Next::Stay
-    }
-
-    fn pause(&self, cx: &mut Context, held_on: NodeSet, reason: AcquireFailure) -> Duration {
-        let retry = cx.config.timing.retry;
-        let growing = cx.random.jitter(retry.pause(self.attempt));
-        let AcquireFailure::Contended {
-            free_in: Some(free_in),
-        } = reason
-        else {
-            return growing;
-        };
-        let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
-        let pause = if self.is_told_enough(cx, held_on) {
-            let lease = self.request.ttl.as_duration();
-            until_free.min(cx.random.jitter(look_around(free_in, lease)))
-        } else {
-            until_free.min(growing)
-        };
-        // a waiter renews its places in the queues by asking again
-        match self.places.filter(|it| it.queue.waiter.is_some()) {
-            Some(places) => pause.min(cx.random.jitter(places.queue.place / 2)),
-            None => pause,
-        }
-    }
-
-    /// A node has refused after the round was lost. Perhaps the lock knows now how long to wait.
-    fn on_late_refusal(&mut self, cx: &mut Context, node: NodeId) -> Next {
-        let last = self.history.as_mut().and_then(|it| it.last_round.as_mut());
-        let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
-            return Next::Stay;
-        };
-        if last.freed.contains(node) {
-            return Next::Stay;
-        }
-        plan.held_on.insert(node);
-        // a round that did not wait for this node counts it as failed
-        last.failed.remove(node);
-        last.count(node, Vote::Refused);
-        let (mut plan, last) = (*plan, *last);
-        let may_hold = last.may_hold().difference(plan.held_on);
-        if self.request.adopts.is_some() && may_hold.is_empty() {
-            // another client has adopted the lock
-            let reason = self.failure(cx, &last);
-            return self.fail(cx, &last, reason);
-        }
-        if !plan.our_turn && self.is_told_enough(cx, plan.held_on) {
-            let reason = self.failure(cx, &last);
-            plan.at = cx.now + self.pause(cx, plan.held_on, reason);
-            self.state = State::BackingOff(plan);
-        }
-        Next::Stay
-    }
-
-    /// A node reports that the lock is free there. With fair queues, the message names the next waiter.
-    pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
-        if !self.keeps_vote_of(node)
-            && let Some(history) = &mut self.history
-        {
-            history.former_owner.forget(node);
-        }
-        if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
-            return Next::Stay;
-        }
-        match &mut self.state {
-            // a message that arrives before the answer of the node is older than that answer
-            State::Acquiring(round) if round.refused.contains(node) => {
-                round.freed.insert(node);
-                let without = round.held_on().union(cx.nodes.late);
-                let round = *round;
-                if round.contest.keeps_votes() && round.group.suffices_without(without) {
-                    return self.ask_again(cx, round);
-                }
-            }
-            State::BackingOff(plan) => {
-                // If the node has not refused, this may be the message of our own release. In a cluster, the slot may have moved
-                // since.
-                let is_news = if cx.topology.is_cluster() {
-                    !core::mem::take(&mut plan.held_on).is_empty()
-                } else {
-                    plan.held_on.remove(node)
-                };
-                if is_news {
-                    return self.wake(cx);
-                }
-            }
-            State::Acquiring(_) | State::Queued(_) => {}
-        }
-        Next::Stay
-    }
-
-    /// Whether this lock of several keys is passing its vote on this node from a won round to the open round. It does that by a
-    /// release and an acquire. So the node's message is about our own release, and not about the former owner.
-    fn keeps_vote_of(&self, node: NodeId) -> bool {
-        let (State::Acquiring(round), Some(last)) = (&self.state, &self.history().last_round)
-        else {
-            return false;
-        };
-        let kept = last.may_hold().difference(round.refused);
-        self.request.keys.are_several() && last.decision() == Decision::Won && kept.contains(node)
-    }
-
-    /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
-    fn wake(&mut self, cx: &mut Context) -> Next {
-        let is_fair = self.waiter().is_some();
-        let State::BackingOff(plan) = &mut self.state else {
-            return Next::Stay;
-        };
-        plan.our_turn |= is_fair;
-        let held_on = plan.held_on;
-        let at = if !self.could_win_without(cx, held_on) {
-            if !is_fair {
-                return Next::Stay;
-            }
-            soon(cx)
-        } else if is_fair {
-            // the next waiter of a fair queue has no rivals
-            cx.now
-        } else {
-            let longest = cx.round_time * self.history_mut().contention.wake();
-            cx.now + cx.random.up_to(longest)
-        };
-        if at == cx.now && held_on.is_empty() {
-            // all nodes that refused have reported the release, so start now and save a timer
-            return self.start_round(cx);
-        }
-        self.try_again(at);
-        Next::Stay
-    }
-
-    /// These nodes now report releases. A lock that they refused before may already be free.
-    pub(crate) fn on_subscribed(&mut self, cx: &Context, nodes: NodeSet) {
-        if let Some(history) = &mut self.history {
-            let held_on = &mut history.former_owner.held_on;
-            *held_on = held_on.difference(nodes);
-        }
-        if let State::Acquiring(round) = &mut self.state {
-            // These nodes were asked before we subscribed. We would miss a release in between, so treat their refusals as
-            // outdated.
-            round.freed = round.freed.union(round.asked.intersection(nodes));
-        }
-        self.try_again(cx.now);
-    }
-
-    /// This node no longer reports releases.
-    pub(crate) fn on_unsubscribed(&mut self, cx: &mut Context, node: NodeId) {
-        if let Some(history) = &mut self.history {
-            history.former_owner.forget(node);
-        }
-        let pause = cx.random.jitter(cx.config.timing.retry.first);
-        self.try_again(cx.now + pause);
-    }
-
-    /// Makes sure that the next round starts at `at` or earlier, if the lock waits for one.
-    fn try_again(&mut self, at: Instant) {
-        if let State::BackingOff(plan) = &mut self.state {
-            plan.at = plan.at.min(at);
-        }
-    }
-
-    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.
-    fn is_told_enough(&self, cx: &Context, held_on: NodeSet) -> bool {
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let telling = self.pushed_by.intersection(group.voters);
-        self.request.adopts.is_none()
-            && telling.len() >= group.needed
-            && !group.suffices_without(held_on)
-    }
-
-    /// Whether a quorum is possible without these nodes. Nodes that are late or not connected yet do not count.
-    fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
-        let missing = cx.nodes.late.union(cx.nodes.awaited);
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        group.suffices_without(refusing.union(missing))
     }
 
     /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If the lock waits
@@ -1103,24 +892,5 @@ impl Acquisition {
         let fresh = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
-    }
-}
-
-/// When a waiter asks again if only some nodes have named it. The others may soon name it as well, may not know it, or may name a
-/// waiter that has not asked yet.
-fn soon(cx: &mut Context) -> Instant {
-    cx.now
-        + cx.random
-            .jitter(cx.config.timing.retry.first.saturating_mul(2))
-}
-
-/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. If
-/// about two thirds of the `lease` or more are `left`, the owner may be renewing it. Then the waiter asks before `left` is over,
-/// to see whether it was renewed (see [`deleted_key`](super::deleted_key)).
-fn look_around(left: Duration, lease: Duration) -> Duration {
-    if left * 5 >= lease * 3 {
-        LOOK_AROUND.min(left * 3 / 4)
-    } else {
-        LOOK_AROUND
     }
 }

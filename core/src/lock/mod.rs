@@ -19,3 +19,4 @@ pub(crate) mod release;
 pub(crate) mod renewals;
 pub(crate) mod round;
 mod split_vote;
+mod wait;

@@ -1,0 +1,243 @@
+//! How long a lock waits after a lost round, and what wakes it.
+//!
+//! ```text
+//! the leases of other owners may have ended ──┐
+//! enough nodes report that the lock is free ──┼──> the next round
+//! a node that was missing is connected ───────┘
+//! ```
+//!
+//! If too few nodes can answer, the pause grows from round to round instead.
+
+use core::time::Duration;
+
+use super::acquire::{Acquisition, Next, RetryPlan, State};
+use super::context::Context;
+use super::round::Vote;
+use crate::event::AcquireFailure;
+use crate::nodes::id::{NodeId, NodeSet};
+use crate::quorum::Decision;
+use crate::time::Instant;
+
+/// Added to the end of another owner's lease. A key still exists in the millisecond in which it expires (Redis expires at `now >
+/// t`), and PTTL is rounded.
+const AFTER_EXPIRY: Duration = Duration::from_millis(2);
+
+/// The longest time after which a subscribed waiter asks again.
+const LOOK_AROUND: Duration = Duration::from_secs(4);
+
+impl Acquisition {
+    /// Waits for the next round after a lost one.
+    pub(crate) fn back_off(&mut self, cx: &mut Context, reason: AcquireFailure) -> Next {
+        let Some(round) = self.history().last_round else {
+            return Next::Stay;
+        };
+        let held_on = round.held_on();
+        let mut at = cx.now + self.pause(cx, held_on, reason);
+        let our_turn = self.waiter().is_some() && !round.freed.is_empty();
+        if our_turn && self.could_win_without(cx, held_on) {
+            // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
+            at = cx.now;
+        } else if our_turn {
+            at = at.min(soon(cx));
+        }
+        self.state = State::BackingOff(RetryPlan {
+            at,
+            no_quorum: reason == AcquireFailure::Unreachable && !round.redirects.any(),
+            held_on,
+            our_turn,
+        });
+        Next::Stay
+    }
+
+    fn pause(&self, cx: &mut Context, held_on: NodeSet, reason: AcquireFailure) -> Duration {
+        let retry = cx.config.timing.retry;
+        let growing = cx.random.jitter(retry.pause(self.attempt));
+        let AcquireFailure::Contended {
+            free_in: Some(free_in),
+        } = reason
+        else {
+            return growing;
+        };
+        let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
+        let pause = if self.is_told_enough(cx, held_on) {
+            let lease = self.request.ttl.as_duration();
+            until_free.min(cx.random.jitter(look_around(free_in, lease)))
+        } else {
+            until_free.min(growing)
+        };
+        // a waiter renews its places in the queues by asking again
+        match self.places.filter(|it| it.queue.waiter.is_some()) {
+            Some(places) => pause.min(cx.random.jitter(places.queue.place / 2)),
+            None => pause,
+        }
+    }
+
+    /// A node has refused after the round was lost. Perhaps the lock knows now how long to wait.
+    pub(super) fn on_late_refusal(&mut self, cx: &mut Context, node: NodeId) -> Next {
+        let last = self.history.as_mut().and_then(|it| it.last_round.as_mut());
+        let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
+            return Next::Stay;
+        };
+        if last.freed.contains(node) {
+            return Next::Stay;
+        }
+        plan.held_on.insert(node);
+        // a round that did not wait for this node counts it as failed
+        last.failed.remove(node);
+        last.count(node, Vote::Refused);
+        let (mut plan, last) = (*plan, *last);
+        let may_hold = last.may_hold().difference(plan.held_on);
+        if self.request.adopts.is_some() && may_hold.is_empty() {
+            // another client has adopted the lock
+            let reason = self.failure(cx, &last);
+            return self.fail(cx, &last, reason);
+        }
+        if !plan.our_turn && self.is_told_enough(cx, plan.held_on) {
+            let reason = self.failure(cx, &last);
+            plan.at = cx.now + self.pause(cx, plan.held_on, reason);
+            self.state = State::BackingOff(plan);
+        }
+        Next::Stay
+    }
+
+    /// A node reports that the lock is free there. With fair queues, the message names the next waiter.
+    pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
+        if !self.keeps_vote_of(node)
+            && let Some(history) = &mut self.history
+        {
+            history.former_owner.forget(node);
+        }
+        if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
+            return Next::Stay;
+        }
+        match &mut self.state {
+            // a message that arrives before the answer of the node is older than that answer
+            State::Acquiring(round) if round.refused.contains(node) => {
+                round.freed.insert(node);
+                let without = round.held_on().union(cx.nodes.late);
+                let round = *round;
+                if round.contest.keeps_votes() && round.group.suffices_without(without) {
+                    return self.ask_again(cx, round);
+                }
+            }
+            State::BackingOff(plan) => {
+                // If the node has not refused, this may be the message of our own release. In a cluster, the slot may have moved
+                // since.
+                let is_news = if cx.topology.is_cluster() {
+                    !core::mem::take(&mut plan.held_on).is_empty()
+                } else {
+                    plan.held_on.remove(node)
+                };
+                if is_news {
+                    return self.wake(cx);
+                }
+            }
+            State::Acquiring(_) | State::Queued(_) => {}
+        }
+        Next::Stay
+    }
+
+    /// Whether this lock of several keys is passing its vote on this node from a won round to the open round. It does that by a
+    /// release and an acquire. So the node's message is about our own release, and not about the former owner.
+    fn keeps_vote_of(&self, node: NodeId) -> bool {
+        let (State::Acquiring(round), Some(last)) = (&self.state, &self.history().last_round)
+        else {
+            return false;
+        };
+        let kept = last.may_hold().difference(round.refused);
+        self.request.keys.are_several() && last.decision() == Decision::Won && kept.contains(node)
+    }
+
+    /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
+    fn wake(&mut self, cx: &mut Context) -> Next {
+        let is_fair = self.waiter().is_some();
+        let State::BackingOff(plan) = &mut self.state else {
+            return Next::Stay;
+        };
+        plan.our_turn |= is_fair;
+        let held_on = plan.held_on;
+        let at = if !self.could_win_without(cx, held_on) {
+            if !is_fair {
+                return Next::Stay;
+            }
+            soon(cx)
+        } else if is_fair {
+            // the next waiter of a fair queue has no rivals
+            cx.now
+        } else {
+            let longest = cx.round_time * self.history_mut().contention.wake();
+            cx.now + cx.random.up_to(longest)
+        };
+        if at == cx.now && held_on.is_empty() {
+            // all nodes that refused have reported the release, so start now and save a timer
+            return self.start_round(cx);
+        }
+        self.try_again(at);
+        Next::Stay
+    }
+
+    /// These nodes now report releases. A lock that they refused before may already be free.
+    pub(crate) fn on_subscribed(&mut self, cx: &Context, nodes: NodeSet) {
+        if let Some(history) = &mut self.history {
+            let held_on = &mut history.former_owner.held_on;
+            *held_on = held_on.difference(nodes);
+        }
+        if let State::Acquiring(round) = &mut self.state {
+            // These nodes were asked before we subscribed. We would miss a release in between, so treat their refusals as
+            // outdated.
+            round.freed = round.freed.union(round.asked.intersection(nodes));
+        }
+        self.try_again(cx.now);
+    }
+
+    /// This node no longer reports releases.
+    pub(crate) fn on_unsubscribed(&mut self, cx: &mut Context, node: NodeId) {
+        if let Some(history) = &mut self.history {
+            history.former_owner.forget(node);
+        }
+        let pause = cx.random.jitter(cx.config.timing.retry.first);
+        self.try_again(cx.now + pause);
+    }
+
+    /// Makes sure that the next round starts at `at` or earlier, if the lock waits for one.
+    fn try_again(&mut self, at: Instant) {
+        if let State::BackingOff(plan) = &mut self.state {
+            plan.at = plan.at.min(at);
+        }
+    }
+
+    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.
+    fn is_told_enough(&self, cx: &Context, held_on: NodeSet) -> bool {
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let telling = self.pushed_by.intersection(group.voters);
+        self.request.adopts.is_none()
+            && telling.len() >= group.needed
+            && !group.suffices_without(held_on)
+    }
+
+    /// Whether a quorum is possible without these nodes. Nodes that are late or not connected yet do not count.
+    pub(super) fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
+        let missing = cx.nodes.late.union(cx.nodes.awaited);
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        group.suffices_without(refusing.union(missing))
+    }
+}
+
+/// When a waiter asks again if only some nodes have named it. The others may soon name it as well, may not know it, or may name a
+/// waiter that has not asked yet.
+fn soon(cx: &mut Context) -> Instant {
+    cx.now
+        + cx.random
+            .jitter(cx.config.timing.retry.first.saturating_mul(2))
+}
+
+/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. If
+/// about two thirds of the `lease` or more are `left`, the owner may be renewing it. Then the waiter asks before `left` is over,
+/// to see whether it was renewed (see [`deleted_key`](super::deleted_key)).
+fn look_around(left: Duration, lease: Duration) -> Duration {
+    if left * 5 >= lease * 3 {
+        LOOK_AROUND.min(left * 3 / 4)
+    } else {
+        LOOK_AROUND
+    }
+}
