@@ -149,6 +149,8 @@ fn functions_of_core(written: &str) -> BTreeMap<String, BTreeSet<String>> {
             && name.starts_with("quorlock_core::")
         {
             let name = name.split("::{{closure}}").next().unwrap_or(name);
+            // callgrind adds `'2` to a function that is called inside itself
+            let name = name.trim_end_matches("'2");
             let functions = files.entry(path.to_owned()).or_default();
             functions.insert(name.to_owned());
         }
