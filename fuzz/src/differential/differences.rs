@@ -187,9 +187,11 @@ fn colon_in_format(case: &Case<'_>) -> bool {
     let (Ok(Some(read)), Said::Refused) = (case.ours, case.theirs) else {
         return false;
     };
+    let has_colon = |tree| matches!(tree, Tree::Verbatim(format, _) if format.contains(&b':'));
     (0..read.length).any(|start| {
-  let part = super::read(&case.input[start..read.length], DecodeLimits::DEFAULT);
-  matches!(part, Ok(Some(Read { tree: Tree::Verbatim(format, _), .. })) if format.contains(&b':')) })
+        let part = super::read(&case.input[start..read.length], DecodeLimits::DEFAULT);
+        part.ok().flatten().is_some_and(|part| has_colon(part.tree))
+    })
 }
 
 /// Whether the other decoder refused a frame that has `nan(..)`.
