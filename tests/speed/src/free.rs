@@ -30,6 +30,7 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     for subject in [
         Subject::Tokio,
         Subject::TokioThreads,
+        Subject::TokioShared,
         Subject::TokioUnfenced,
         Subject::Smol,
         Subject::SmolUnfenced,
