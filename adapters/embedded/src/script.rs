@@ -380,7 +380,11 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         refusal = run.refuse_token(1)?;
     }
     if refusal.is_none() {
+        let is_shorter = !adopts && run.pttl(lock)? > run.number(2)?;
         run.take(lock)?;
+        if is_shorter {
+            run.publish(9, 10, b"free");
+        }
     } else if released == 1 && !adopts {
         run.redis(&[b"DEL", lock])?;
         run.publish(9, 10, b"free");

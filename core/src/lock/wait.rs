@@ -100,7 +100,7 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// A node reports that the lock is free there. With fair queues, the message names the next waiter.
+    /// A node reports that the owner has released the lock there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
         if !self.keeps_vote_of(node)
             && let Some(history) = &mut self.history

@@ -77,8 +77,8 @@ impl Locks {
         }
     }
 
-    /// A node has sent a message on a channel, because the lock of this channel is free there. Pass on the messages and answers
-    /// of a connection in the order in which they arrive.
+    /// A node has sent a message on a channel, because the lock of this channel is free there, or has a shorter lease. Pass on the
+    /// messages and answers of a connection in the order in which they arrive.
     pub fn handle_message(&mut self, now: Instant, node: NodeId, channel: &[u8], message: &[u8]) {
         self.advance(now);
         let queue = key_of_channel(channel).and_then(|key| self.queues.find(key));

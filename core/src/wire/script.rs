@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "d08636a5ed7b7ae8dfa54ba1b16d7159e3eb2e4d",
+    sha: "aaf86dbb83597568f3575412540be864aeabfdcd",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

@@ -81,6 +81,22 @@ fn a_waiting_host_starts_after_the_holder_of_a_deleted_key_was_told() {
     });
 }
 
+/// The waiter has seen a lease of 10 s. It must neither wait for that, nor take the expired key for a deleted one.
+#[test]
+fn a_waiter_gets_the_lock_when_a_short_mark_ends() {
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let waiter = client(&fleet).lock("job");
+    thread::scope(|scope| {
+        let granted = scope.spawn(|| block_on(waiter.acquire_within(Duration::from_secs(5))));
+        thread::sleep(Duration::from_millis(500));
+        let (finished, mark) = (Instant::now(), Duration::from_millis(300));
+        block_on(holder.finish(mark));
+        let _guard = granted.join().unwrap().unwrap();
+        assert!(finished.elapsed() >= mark * 9 / 10);
+    });
+}
+
 #[test]
 fn a_host_learns_that_its_job_may_run_again() {
     let fleet = Fleet::start(3);
