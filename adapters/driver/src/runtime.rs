@@ -63,7 +63,8 @@ pub trait Stream: Send {
     /// The connection has failed.
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>>;
 
-    /// Writes some of `bytes` and returns how many.
+    /// Writes some of `bytes` and returns how many. Any thread may call this, with the waker of the client's task. Return
+    /// `Pending` only if the socket is full.
     ///
     /// # Errors
     /// The connection has failed.

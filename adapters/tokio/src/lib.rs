@@ -2,9 +2,10 @@
 //!
 //! The runtime for tokio: sockets, timers and a thread. It re-exports all items of `quorlock-driver`.
 
+use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::panic::AssertUnwindSafe;
-use core::pin::Pin;
+use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
 use std::io;
 use std::panic::catch_unwind;
@@ -17,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
+use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 use tokio::time::{self, Sleep, sleep_until};
 
@@ -94,7 +96,7 @@ impl Runtime for TokioRuntime {
 
     fn spawn(&self, task: Task) {
         // the task yields by itself; with tokio's budget, a socket with more data would report "not ready"
-        self.handle.spawn(tokio::task::coop::unconstrained(task));
+        self.handle.spawn(unconstrained(task));
     }
 
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
@@ -155,6 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        // Callers write too. One that has used up its budget must not leave its bytes in the buffer of a TLS stream.
+        let write = poll_fn(|cx| Pin::new(&mut self.0).poll_write(cx, bytes));
+        pin!(unconstrained(write)).poll(cx)
     }
 }

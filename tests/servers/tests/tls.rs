@@ -13,6 +13,8 @@ use core::time::Duration;
 use std::env;
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
+use tokio::task::coop;
 
 use futures_lite::future::{self, block_on};
 use futures_rustls::TlsAcceptor;
@@ -89,6 +91,28 @@ fn tokio_holds_and_loses_a_lock_over_tls() {
 #[test]
 fn smol_holds_and_loses_a_lock_over_tls() {
     holds_and_loses(quorlock_smol::builder);
+}
+
+/// The caller writes the release itself. rustls takes the bytes even if tokio does not let that task write.
+#[test]
+fn a_task_without_budget_still_sends_its_release() {
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let server = start(&certificates.secure(Options::new(), port));
+    let url = format!("rediss://127.0.0.1:{port}");
+    let client = build(quorlock_tokio::builder(), &url, settings(&certificates));
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(async {
+        let guard = client.lock("k").acquire_within(SOON).await.unwrap();
+        // until the client's task sleeps
+        thread::sleep(Duration::from_millis(50));
+        while coop::has_budget_remaining() {
+            coop::consume_budget().await;
+        }
+        drop(guard);
+        thread::sleep(Duration::from_millis(400));
+        let keys = Connection::to(&server).call(&["EXISTS", "k"]);
+        assert_eq!(keys.value().as_int(), Some(0));
+    });
 }
 
 /// Speaks TLS for a server that does not support it, and asks clients for a certificate. Returns its port.
