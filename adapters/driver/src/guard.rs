@@ -348,6 +348,7 @@ impl Future for LostFuture {
                 let mut wakers = Wakers::new();
                 this.state.end(cause, &mut wakers);
                 wake(&mut wakers);
+                this.client.relay.wake_all();
                 return Poll::Ready(Lost { cause, valid_until });
             }
             let told_at = clock.deadline(until.saturating_sub(notice));

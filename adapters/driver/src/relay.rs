@@ -4,7 +4,7 @@
 //! client's processor time. Callers usually share their threads, so they can wake each other without one.
 //!
 //! The first caller may never run, because its future was dropped or its thread is blocked. Then the client's task wakes the
-//! others after [`PATIENCE`]. Only grants and releases take this way, and never the loss of a lock.
+//! others after [`PATIENCE`]. Only grants and releases take this way. The task itself reports a lease that is lost.
 
 use core::task::Waker;
 use core::time::Duration;
@@ -42,7 +42,7 @@ impl Relay {
         wake(callers);
     }
 
-    /// Wakes all waiting callers. Each caller does this when it has its own result.
+    /// Wakes all waiting callers. A caller does this when it has learned of its grant or release.
     pub(crate) fn wake_all(&self) {
         // the closure releases the mutex before the waker runs
         let next = || self.waiting().pop_front();

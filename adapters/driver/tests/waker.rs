@@ -213,6 +213,16 @@ fn the_first_of_many_callers_wakes_the_others() {
 }
 
 #[test]
+fn the_first_of_many_watchers_of_a_released_lock_wakes_the_others() {
+    let (_runtime, _client, mut task, guard) = start();
+    let mut watchers: Vec<_> = (0..10).map(|_| Polled::start(guard.lost())).collect();
+    let release = Polled::start(guard.release());
+    task.run_until(watchers.first().unwrap());
+    watchers.remove(0).poll().unwrap();
+    assert_eq!((woken(&watchers), release.is_woken()), (9, true));
+}
+
+#[test]
 fn the_task_wakes_the_others_if_the_first_caller_does_not_run() {
     let (runtime, client, mut task, _guard) = start();
     let callers = ten_grants(&client, &mut task);
