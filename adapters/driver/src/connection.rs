@@ -324,12 +324,12 @@ impl Transport {
                 break;
             }
             match stream.poll_write(cx, &self.output) {
-                Poll::Ready(Ok(0)) => self.stop_writing(cx, io::ErrorKind::WriteZero.into()),
+                Poll::Ready(Ok(0)) => self.stop_writing(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(len)) => {
                     self.output.advance(len.min(self.output.len()));
                     self.flood.wrote(len);
                 }
-                Poll::Ready(Err(error)) => self.stop_writing(cx, error),
+                Poll::Ready(Err(error)) => self.stop_writing(error),
                 Poll::Pending => break,
             }
         }
@@ -349,9 +349,10 @@ impl Transport {
         bytes.len()
     }
 
-    /// Whether nothing is left to write, or the connection is not open.
+    /// Whether nothing is left to write, or the connection is not open. False after a failed write, until the client's task
+    /// has closed the connection.
     pub(crate) fn is_sent(&self) -> bool {
-        self.output.is_empty() || self.broken.is_some() || !matches!(self.state, SocketState::Up(_))
+        self.output.is_empty() || !matches!(self.state, SocketState::Up(_))
     }
 
     /// Returns the events that the core does not know yet.
@@ -359,9 +360,7 @@ impl Transport {
         mem::take(&mut self.news)
     }
 
-    /// Also wakes the task, which may be asleep while a caller writes.
-    fn stop_writing(&mut self, cx: &Context<'_>, error: io::Error) {
-        cx.waker().wake_by_ref();
+    fn stop_writing(&mut self, error: io::Error) {
         self.broken = Some(error);
         self.read = false;
     }

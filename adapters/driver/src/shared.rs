@@ -97,9 +97,10 @@ pub(crate) struct Shared {
     waker: Option<Waker>,
     /// The task was woken, and has not looked for work yet.
     woken: bool,
-    /// The task runs at this time even if nothing wakes it. `None` if it may sleep for long.
+    /// The task runs at this time even if nothing wakes it. `None` if it may sleep for more than a second. So a suspend of
+    /// the machine delays it by a second at most.
     pub(crate) runs_at: Option<Instant>,
-    /// The next request will probably come alone, because the last results were for few callers.
+    /// The next request will probably come alone, because the last results were for few callers. That request clears this.
     pub(crate) is_quiet: bool,
     /// The client's task has ended.
     pub(crate) ended: bool,
@@ -287,9 +288,9 @@ impl ClientState {
     }
 
     /// Writes the output of the core, as far as the sockets accept it without blocking. Returns true if nothing is left to
-    /// write, and `None` if the client's task uses the connections at the moment.
+    /// write, and `None` if another thread uses the connections at the moment.
     ///
-    /// The task does the same. Callers need this if the process may end before the task runs.
+    /// The task does the same. A caller does it if its request is alone, or if the process may end before the task runs.
     fn send(&self) -> Option<bool> {
         let mut connections = self.connections.try_lock().ok()?;
         let mut shared = self.lock();
@@ -394,7 +395,7 @@ impl Shared {
         Some(state)
     }
 
-    /// Whether the core has work that is due before the task runs by itself.
+    /// Whether the task may run too late by itself: the core has work that is due earlier, or the task may sleep for long.
     fn needs_task(&self, now: Instant) -> bool {
         let due = self.core.poll_timeout().unwrap_or(Instant::NEVER);
         self.runs_at.is_none_or(|at| at <= now || due < at)
