@@ -506,7 +506,8 @@ impl Acquisition {
             SplitStep::CountVotes => {}
             SplitStep::KeepVotes if may_keep => {
                 round.keep_votes(cx.now, cx.config.timing.retry.first);
-                return Next::Stay;
+                let round = *round;
+                return self.ask_if_freed(cx, round);
             }
             SplitStep::KeepVotes | SplitStep::Yield => {
                 round.expire();
@@ -668,9 +669,20 @@ impl Acquisition {
         self.fail(cx, &judged, reason)
     }
 
+    /// If the round keeps its votes, asks again as soon as the rivals have released enough nodes.
+    pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
+        let without = round.held_on().union(cx.nodes.late);
+        let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
+        if round.contest.keeps_votes() && is_freed {
+            self.ask_again(cx, round)
+        } else {
+            Next::Stay
+        }
+    }
+
     /// Starts a round that keeps the votes of this one: where the lock was granted, the new owner takes it over. The new round
     /// needs a new token, because the counters of the other nodes may have passed the old one.
-    pub(super) fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
+    fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
         };

@@ -114,11 +114,8 @@ impl Acquisition {
             // a message that arrives before the answer of the node is older than that answer
             State::Acquiring(round) if round.refused.contains(node) => {
                 round.freed.insert(node);
-                let without = round.held_on().union(cx.nodes.late);
                 let round = *round;
-                if round.contest.keeps_votes() && round.group.suffices_without(without) {
-                    return self.ask_again(cx, round);
-                }
+                return self.ask_if_freed(cx, round);
             }
             State::BackingOff(plan) => {
                 // If the node has not refused, this may be the message of our own release. In a cluster, the slot may have moved

@@ -61,6 +61,20 @@ fn a_waiter_does_not_sleep_because_of_a_slow_node() {
     assert!(asks_by(&mut world, 40));
 }
 
+/// The rival has yielded before the last answer shows that the vote is split. No further message will come.
+#[test]
+fn a_waiter_that_keeps_its_votes_does_not_wait_for_a_rival_that_has_yielded() {
+    let mut world = waiting(2);
+    free(&mut world, 0);
+    free(&mut world, 1);
+    let command = world.command(Operation::Acquire);
+    world.answer(1, &command, held(TTL));
+    free(&mut world, 1);
+    world.answer(0, &command, Said::Done);
+    assert_eq!(world.command(Operation::HandOver).to, nodes(&[0]));
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[1]));
+}
+
 /// The holder has died. Its last renewal was late on the first node, so its lease lasts longer there.
 #[test]
 fn a_waiter_asks_when_the_lease_has_ended_on_a_quorum_with_a_slow_node() {
