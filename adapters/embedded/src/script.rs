@@ -551,13 +551,15 @@ fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let others: Vec<QueueEntry<'_>> = places(&text).filter(|it| it.waiter != waiter).collect();
     let had_place = places(&text).count() > others.len();
     let waiting = others.iter().filter(|place| place.ends > us);
-    let mut first = waiting.map(|place| place.waiter).min();
+    let first = waiting.map(|place| place.waiter).min();
     if released == 1 {
         run.redis(&[b"DEL", lock])?;
     }
     if let Some(joins) = run.optional(3).filter(|_| others.len() < MOST) {
         join_queue(run, queue, &others, joins, run.number(4)?);
-        first = first.into_iter().chain([joins.as_ref()]).min();
+        if first.is_none_or(|first| **joins < *first) {
+            return Ok(released.into());
+        }
     } else if had_place && others.is_empty() {
         run.redis(&[b"DEL", queue])?;
     } else if had_place {

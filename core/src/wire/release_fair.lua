@@ -3,6 +3,7 @@
 --   ms for which its place lasts, channel of the waiters [, any text: the channel is one of the hash slot].
 -- 1: released. 0: the key was gone. -1: another owner has it, and it stays.
 -- If the lock is free then, the message names the first waiter in the queue.
+-- There is no message if that is the waiter that joins, because its acquire follows this command.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]
 local holder = redis.call('GET', KEYS[1])
@@ -36,7 +37,7 @@ if joins ~= '' and #places < 256 then
   local keep = math.ceil((math.max(last, till) - us) / 1000)
   redis.pcall('SET', KEYS[2], table.concat(places), 'PX', string.format('%.0f', keep))
   if not first or joins < first then
-    first = joins
+    return released
   end
 elseif left and #places == 0 then
   redis.call('DEL', KEYS[2])

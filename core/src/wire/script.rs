@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "90c536676bafaf2a9806024beb87be7811e4bc3c",
+    sha: "3f8b831b517decfc5047cc08ca941b4af2017151",
     text: include_str!("release_fair.lua"),
 };
 

@@ -291,6 +291,25 @@ fn a_crowd_is_served_in_the_order_in_which_it_came() {
     assert!(overtaken < waits.len() / one_in, "{overtaken} overtaken");
 }
 
+#[test]
+fn a_fair_release_wakes_no_other_client_if_its_own_waiter_is_next() {
+    let servers = Fleet::start(1);
+    let lock = client(&servers.urls(), Fairness::QUEUE).lock(KEY);
+    let mut listener = Connection::to(&servers[0]);
+    listener.call(&["SUBSCRIBE", "job:quorlock-free:{job}"]);
+    let _second = smol::block_on(async {
+        lock.client().ready(Duration::from_secs(9)).await.unwrap();
+        let first = lock.clone().acquire().await.unwrap();
+        smol::future::zip(lock.acquire(), first.release())
+            .await
+            .0
+            .unwrap()
+    });
+    // a message would come before this answer
+    let next = listener.call(&["PING", "quiet"]);
+    assert!(next.bytes().ends_with(b"quiet\r\n"), "{next:?}");
+}
+
 /// The servers still name the dead waiter when the lock is released. The next waiter gets the lock when that place has ended.
 #[test]
 fn a_killed_waiter_at_the_front_delays_the_queue_only_briefly() {
