@@ -2,24 +2,20 @@
 //!
 //! The runtime for tokio: sockets, timers and a thread. It re-exports all items of `quorlock-driver`.
 
-use core::future::poll_fn;
-use core::net::SocketAddr;
-use core::panic::AssertUnwindSafe;
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
-use std::io;
+use core::{future::poll_fn, net::SocketAddr, panic::AssertUnwindSafe};
 use std::panic::catch_unwind;
 use std::sync::Arc;
-use std::thread;
 use std::time::Instant;
+use std::{io, thread};
 
 pub use quorlock_driver::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
-use tokio::task::coop::unconstrained;
-use tokio::task::yield_now;
+use tokio::task::{coop::unconstrained, yield_now};
 use tokio::time::{self, Sleep, sleep_until};
 
 /// A builder for a client with its own thread. So it renews leases and notices losses even if your tasks block their
