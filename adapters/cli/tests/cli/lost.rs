@@ -12,7 +12,9 @@ use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::turn;
 use rustix::process::Pid;
 
-use super::support::{Marks, Running, pttl, run_on, run_script, wait_for_death, wait_until};
+use super::support::{
+    Marks, Running, pttl, run_on, run_script, wait_for_death, wait_for_key, wait_until,
+};
 
 /// A command that ignores SIGTERM, but creates the file `told` when it gets it.
 const STUBBORN: &str =
@@ -161,13 +163,7 @@ fn a_minority_that_stops_is_no_loss() {
     let marks = Marks::new();
     let script = "echo $$ > part; mv part pid; sleep 3; exit 6";
     let (running, _) = start(&fleet, &marks, "1s", "300ms", script);
-    // a node that connects late gets the lock with a renewal
-    wait_until("the lock on all nodes", || {
-        fleet
-            .iter()
-            .all(|server| pttl(server, "key") > 0)
-            .then_some(())
-    });
+    wait_for_key(&fleet, "key");
     fleet[1].pause();
     fleet[4].pause();
     let outcome = running.finish();

@@ -7,7 +7,7 @@ use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 
 use super::output::unix_millis;
-use super::support::{Marks, run_script};
+use super::support::{Marks, run_script, wait_for_key};
 
 const WAITS: &str = "touch ready; while [ -e ready ] && [ ! -e done ]; do sleep 0.02; done";
 
@@ -18,6 +18,7 @@ fn a_lock_that_was_gone_expired_earlier() {
     let marks = Marks::new();
     let running = run_script(&fleet, &marks, &["--ttl", "60s"], WAITS);
     marks.wait_for("ready");
+    wait_for_key(&fleet, "key");
     for server in fleet.iter() {
         Connection::to(server).call(&["DEL", "key"]);
     }
@@ -40,6 +41,7 @@ fn a_release_without_answers_is_unverified_until_the_lease_ends() {
         let before = unix_millis();
         let running = run_script(&fleet, &marks, &options, WAITS);
         marks.wait_for("ready");
+        wait_for_key(&fleet, "key");
         fleet[0].pause();
         fleet[1].pause();
         fs::write(marks.path("done"), "").unwrap();

@@ -225,6 +225,14 @@ pub(crate) fn pttl(server: &Server, key: &str) -> i64 {
     left
 }
 
+/// Waits until all servers have the key. A node that connects after the grant gets it only with a renewal.
+pub(crate) fn wait_for_key(servers: &[Server], key: &str) {
+    let has_key = |server| pttl(server, key) > 0;
+    wait_until("the lock on all nodes", || {
+        servers.iter().all(has_key).then_some(())
+    });
+}
+
 /// Panics if a server has any key.
 pub(crate) fn assert_empty(servers: &[Server]) {
     for server in servers {
