@@ -555,8 +555,7 @@ impl Acquisition {
     fn wait_for_former_owner(&mut self, cx: &mut Context, round: &Round, at: Instant) -> Next {
         if self.request.wait == Wait::Try {
             self.release_round(cx, round, false);
-            let free_in = Some(at.duration_since(cx.now));
-            return self.fail(cx, round, AcquireFailure::Contended { free_in });
+            return self.fail(cx, round, self.failure(cx, round));
         }
         // keeps the votes, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
@@ -772,6 +771,10 @@ impl Acquisition {
 
     /// Why a round has not won.
     pub(super) fn failure(&self, cx: &Context, round: &Round) -> AcquireFailure {
+        let free_in = self.history().former_owner.delay(cx.now, round);
+        if free_in.is_some() {
+            return AcquireFailure::Contended { free_in };
+        }
         let rejects = |node: &NodeId| {
             let problem = self.problem_in(cx, round, *node);
             problem.is_some_and(|problem| problem.is_permanent())
@@ -801,6 +804,10 @@ impl Acquisition {
 
     /// The nodes that have not granted the lock in a round, with their reasons.
     fn problems(&self, cx: &Context, round: &Round) -> Vec<(NodeId, Problem)> {
+        if self.history().former_owner.delay(cx.now, round).is_some() {
+            let deleted = |node| (node, Problem::KeyDeleted);
+            return round.granted.iter().map(deleted).collect();
+        }
         let without = round.refused.union(round.failed).iter();
         let problem = |node| {
             // a node that lost its connection and is back may have given a reason before

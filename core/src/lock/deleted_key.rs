@@ -13,6 +13,7 @@ use super::refusals::{LastRefusal, Refusals};
 use super::round::Round;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::quorum::Decision;
 use crate::time::Instant;
 
 /// Added to the time until the next renewal, for slow networks and late timers.
@@ -59,6 +60,12 @@ impl FormerOwner {
             self.silent = core::mem::take(&mut self.held_on);
         }
         self.grant_at
+    }
+
+    /// How much longer the waiter must wait for the owner, although this round has won. `None` if it does not wait for it.
+    pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
+        let waits = round.decision() == Decision::Won && self.grant_at > now;
+        waits.then(|| self.grant_at.duration_since(now))
     }
 
     /// Stops expecting a message from this node: it has reported a release, or our subscription there has ended.

@@ -27,6 +27,9 @@ pub enum Problem {
     Evicts(Box<str>),
     /// Another owner has the key, for this long at most. `None` if the key never expires or the node did not say.
     Held(Option<Duration>),
+    /// The key of another owner was deleted without a release. That owner may not have noticed yet, so the waiter does not use
+    /// the vote of this node.
+    KeyDeleted,
     /// The hash slot of the key is moving to another node of the cluster, or the nodes do not agree yet on which of them has it.
     Moving,
     /// The restart check needs `INFO`, but the server refuses it, or its answer lacks something. Contains the reason.
@@ -97,6 +100,7 @@ impl Problem {
             | Self::DeadlinePassed
             | Self::Disconnected(_)
             | Self::Held(_)
+            | Self::KeyDeleted
             | Self::Moving
             | Self::NotNext(_)
             | Self::Overloaded
@@ -137,6 +141,9 @@ impl fmt::Display for Problem {
             Self::Held(Some(left)) => write!(f, "held by another owner for {left:?} at most"),
             Self::Held(None) => f.write_str("held by another owner"),
             Self::DeadlinePassed => f.write_str("it executed the command too late"),
+            Self::KeyDeleted => {
+                f.write_str("the key was deleted, but its owner may not know that yet")
+            }
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
             Self::NeedsScripts(words) => {
                 write!(

@@ -81,6 +81,31 @@ fn a_waiting_host_starts_after_the_holder_of_a_deleted_key_was_told() {
     });
 }
 
+/// The waiter finds the key missing after 4 s at most, and then gives the holder more than 5 s to notice that.
+#[test]
+fn a_waiter_that_gives_up_reports_a_deleted_key() {
+    let fleet = Fleet::start(3);
+    let _holder = block_on(client(&fleet).lock("job").auto_extend(false).acquire()).unwrap();
+    let waiter = client(&fleet).lock("job");
+    thread::scope(|scope| {
+        let refused = scope.spawn(|| block_on(waiter.acquire_within(Duration::from_secs(5))));
+        thread::sleep(Duration::from_millis(800));
+        for server in fleet.iter() {
+            Connection::to(server).call(&["DEL", "job"]);
+        }
+        let refused = refused.join().unwrap().unwrap_err();
+        let AcquireError::Contended {
+            free_in: Some(free_in),
+            ..
+        } = refused
+        else {
+            panic!("{refused}")
+        };
+        assert!(free_in < Duration::from_secs(6), "{refused}");
+        assert!(refused.to_string().contains("was deleted"), "{refused}");
+    });
+}
+
 /// The waiter has seen a lease of 10 s. It must neither wait for that, nor take the expired key for a deleted one.
 #[test]
 fn a_waiter_gets_the_lock_when_a_short_mark_ends() {
