@@ -371,7 +371,7 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
     let lock = run.key(1)?;
     let holder = run.get(lock)?;
     let released = compare(holder.as_ref(), run.text(8)?);
-    let adopts = run.text(9)?.is_empty();
+    let adopts = run.number(9)? == 1;
     let mut refusal = run.refuse_command(2)?;
     if refusal.is_none() && (released == -1 || adopts && released == 0) {
         refusal = Some((0, run.pttl(lock)?));
@@ -380,14 +380,14 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         refusal = run.refuse_token(1)?;
     }
     if refusal.is_none() {
-        let is_shorter = !adopts && run.pttl(lock)? > run.number(2)?;
+        let is_shorter = run.pttl(lock)? > run.number(2)?;
         run.take(lock)?;
         if is_shorter {
-            run.publish(9, 10, b"free");
+            run.publish(10, 11, b"free");
         }
     } else if released == 1 && !adopts {
         run.redis(&[b"DEL", lock])?;
-        run.publish(9, 10, b"free");
+        run.publish(10, 11, b"free");
     }
     let mut answer = run.answer(refusal.unwrap_or((1, 0)));
     if let Response::Array(items) = &mut answer {

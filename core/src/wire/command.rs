@@ -334,7 +334,7 @@ impl Command {
         ];
         let optional_keys = optional_keys.into_iter().filter(|is_there| *is_there);
         let own_arguments = match (&self.instruction, claim.queue) {
-            (Instruction::HandOver { adopts, .. }, _) => 2 + usize::from(node.sharded && !adopts),
+            (Instruction::HandOver { .. }, _) => 3 + usize::from(node.sharded),
             (_, Some(_)) => 2,
             (_, None) => 0,
         };
@@ -363,11 +363,8 @@ impl Command {
         }
         if let Instruction::HandOver { from, adopts, .. } = &self.instruction {
             encode::bulk(out, &from.text());
-            if *adopts {
-                encode::bulk(out, b"");
-            } else {
-                self.encode_channels(node, out);
-            }
+            encode::bulk_integer(out, i64::from(*adopts));
+            self.encode_channels(node, out);
         } else if let Some(queue) = claim.queue {
             queue.encode_place(out);
         }

@@ -1,24 +1,25 @@
 -- Hands a lock over to another owner: a release and an acquire in one step.
 -- KEYS: lock [, armed key] [, counters]
--- ARGV: see claim.lua; then the former owner, channel of the waiters [, any text: the channel is one of the hash slot]
+-- ARGV: see claim.lua; then the former owner, '1' for an adoption or '0', channel of the waiters
+--   [, any text: the channel is one of the hash slot]
 -- {code, value, us, released}: the answer of acquire.lua, and that of release.lua.
 -- If the new owner does not get the lock, it is released all the same, and the waiters are told.
--- They are also told if the lease gets shorter, except in an adoption. Otherwise they would wait for the old lease.
--- With '' as the channel, the lock is adopted: the former owner must have it, and keeps it where the new one does not get it.
+-- They are also told if the lease gets shorter. Otherwise they would wait for the old lease.
+-- In an adoption, the former owner must have the lock, and keeps it where the new one does not get it.
 local holder = redis.call('GET', KEYS[1])
 local released = holder and (holder == ARGV[8] and 1 or -1) or 0
-local adopts = ARGV[9] == ''
+local adopts = ARGV[9] == '1'
 local refusal = refuse_command(KEYS[2])
 if not refusal and (released == -1 or adopts and released == 0) then
   refusal = {0, redis.call('PTTL', KEYS[1]), us}
 end
 refusal = refusal or refuse_token(1)
-local publish = ARGV[10] and 'SPUBLISH' or 'PUBLISH'
+local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
-  local is_shorter = not adopts and redis.call('PTTL', KEYS[1]) > tonumber(ARGV[2])
+  local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(ARGV[2])
   redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
   if is_shorter then
-    redis.pcall(publish, ARGV[9], 'free')
+    redis.pcall(publish, ARGV[10], 'free')
   end
   return {1, 0, us, released}
 end
@@ -27,7 +28,7 @@ if refusal.err then
 end
 if released == 1 and not adopts then
   redis.call('DEL', KEYS[1])
-  redis.pcall(publish, ARGV[9], 'free')
+  redis.pcall(publish, ARGV[10], 'free')
 end
 refusal[4] = released
 return refusal

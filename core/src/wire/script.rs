@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "aaf86dbb83597568f3575412540be864aeabfdcd",
+    sha: "ee4d377255603719b25612c5d3f398fc5211511e",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

@@ -555,8 +555,7 @@ fn the_command_of_a_handover() {
         assert_eq!(arguments[1..4], [TTL.to_string().as_str(), "0", ""]);
         assert_eq!(arguments[4], token);
         assert_eq!(arguments[7], owner(command.from.unwrap()));
-        assert_eq!(arguments[8], "key:quorlock-free:{key}");
-        assert_eq!(arguments.len(), 9);
+        assert_eq!(arguments[8..], ["0", "key:quorlock-free:{key}"]);
     }
 }
 
@@ -725,7 +724,8 @@ fn a_lock_is_adopted_where_its_owner_has_it() {
     assert_eq!((command.from, command.to), (Some(other), nodes(&[0, 1, 2])));
     let mut out = BytesMut::new();
     command.encode(&world.set.options(node(0), &command), &mut out);
-    assert!(out.ends_with(b"$0\r\n\r\n"), "no waiter gets a message");
+    let adoption_and_channel = b"$1\r\n1\r\n$23\r\nkey:quorlock-free:{key}\r\n";
+    assert!(out.ends_with(adoption_and_channel));
     // the lock is free on one node, which grants it to no other owner
     world.answer(0, &command, both(Said::Missing, Said::HeldByOther(None)));
     world.answer(1, &command, both(Said::Done, Said::Done));

@@ -123,6 +123,22 @@ fn a_waiter_gets_the_lock_when_a_short_mark_ends() {
 }
 
 #[test]
+fn a_waiter_gets_the_lock_when_the_short_lease_of_an_adoption_ends() {
+    let fleet = Fleet::start(1);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let waiter = client(&fleet).lock("job");
+    thread::scope(|scope| {
+        let granted = scope.spawn(|| block_on(waiter.acquire_within(Duration::from_secs(5))));
+        thread::sleep(Duration::from_millis(500));
+        let adoption = client(&fleet).lock("job").ticket(&holder.detach().unwrap());
+        let adoption = adoption.ttl(Duration::from_secs(1)).auto_extend(false);
+        let adopted = block_on(adoption.acquire()).unwrap();
+        let _guard = granted.join().unwrap().unwrap();
+        assert!(!adopted.is_held());
+    });
+}
+
+#[test]
 fn a_host_learns_that_its_job_may_run_again() {
     let fleet = Fleet::start(3);
     let job = client(&fleet).job("job").every(Duration::from_hours(1));

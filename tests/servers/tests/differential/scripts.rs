@@ -103,7 +103,8 @@ fn claim(rng: &mut Rng, scene: &Scene, locks: &[Vec<u8>]) -> (Vec<Vec<u8>>, Vec<
 fn hand_over(rng: &mut Rng, scene: &Scene) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let lock = [key(rng)];
     let (keys, mut arguments) = claim(rng, scene, &lock);
-    arguments.extend([owner(rng), choose(rng, &["channel", "channel", ""]).into()]);
+    let adopts = choose(rng, &["0", "0", "1"]);
+    arguments.extend([owner(rng), adopts.into(), b"channel".into()]);
     if rng.bool() {
         arguments.push(b"sharded".into());
     }
