@@ -180,6 +180,7 @@ impl Acquisition {
         if self.request.adopts.is_some() {
             // an adoption can't keep its votes for the next round, so it also waits for nodes that were late before
             cx.nodes.late = NodeSet::EMPTY;
+            cx.nodes.silent = NodeSet::EMPTY;
         }
         let ends = self.round_end(cx);
         self.begin_round(cx, ends, Contest::of(cx.now), None)
@@ -498,9 +499,9 @@ impl Acquisition {
         let is_patient = round.contest.rivals.is_empty() && round.freed.is_empty();
         let late = match &self.history {
             Some(history) if is_patient && cx.now < round.started + SLOW_NODE => {
-                cx.nodes.late.difference(history.slow)
+                cx.nodes.late_at(cx.now).difference(history.slow)
             }
-            Some(_) | None => cx.nodes.late,
+            Some(_) | None => cx.nodes.late_at(cx.now),
         };
         match split_vote::next_step(round, late) {
             SplitStep::CountVotes => {}
@@ -539,7 +540,7 @@ impl Acquisition {
         let Some(validity) = validity.filter(|_| !is_late) else {
             return self.lose_round(cx, round);
         };
-        cx.learn_round_time(round.started);
+        cx.learn_from(&round);
         if let Some(history) = &mut self.history {
             let (former, refusals) = (&mut history.former_owner, &history.refusals);
             let at = former.grant_at(cx.now, &round, refusals);
@@ -610,7 +611,7 @@ impl Acquisition {
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);
         }
-        cx.learn_round_time(round.started);
+        cx.learn_from(&round);
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
         history.slow = NodeSet::EMPTY;
@@ -670,7 +671,7 @@ impl Acquisition {
 
     /// If the round keeps its votes, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
-        let without = round.held_on().union(cx.nodes.late);
+        let without = round.held_on().union(cx.nodes.late_at(cx.now));
         let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
         if round.contest.keeps_votes() && is_freed {
             self.ask_again(cx, round)

@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::release::PendingRelease;
 use super::renewals::Renewals;
+use super::round::Round;
 use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
@@ -77,9 +78,12 @@ impl Context {
         Owner::new(self.config.client_id, self.owners)
     }
 
-    /// Notes how long a decided round took. Limits the time, because the round may have waited for a connection.
-    pub(crate) fn learn_round_time(&mut self, started: Instant) {
-        let took = self.now.duration_since(started);
+    /// Notes how long a decided round took, and which nodes were silent. Limits the time, because the round may have waited for
+    /// a connection.
+    pub(crate) fn learn_from(&mut self, round: &Round) {
+        self.nodes
+            .note_silence(self.now, round.open().intersection(round.asked));
+        let took = self.now.duration_since(round.started);
         self.round_time = took.min(self.config.timing.retry.first);
     }
 

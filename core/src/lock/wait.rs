@@ -214,7 +214,7 @@ impl Acquisition {
 
     /// Whether a quorum is possible without these nodes. Nodes that are late or not connected yet do not count.
     pub(super) fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
-        let missing = cx.nodes.late.union(cx.nodes.awaited);
+        let missing = cx.nodes.late_at(cx.now).union(cx.nodes.awaited);
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         group.suffices_without(refusing.union(missing))
     }

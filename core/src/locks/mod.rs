@@ -526,6 +526,7 @@ impl Locks {
 
     /// A node has answered a command of a round, which may be decided by now.
     fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
+        self.cx.nodes.silent.remove(node);
         let (id, attempt) = (command.sender, (node, command.attempt));
         let next = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => acquisition.on_answer(&mut self.cx, attempt, answer),

@@ -31,6 +31,9 @@ use crate::wire::server_error::ServerError;
 /// script reads the clock itself. If the clock has jumped, held locks may have expired early.
 const CLOCK_AGE: Duration = Duration::from_millis(1);
 
+/// A node is late if it is still silent this long after the other nodes have decided a round.
+const LONG_SILENCE: Duration = Duration::from_millis(30);
+
 /// The state of a node's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
@@ -77,6 +80,9 @@ pub(crate) struct Nodes {
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. Split votes do not wait for them until they answer again.
     pub(crate) late: NodeSet,
+    /// Nodes that had not voted when a round was decided at `silent_since`, and have not voted since.
+    pub(crate) silent: NodeSet,
+    silent_since: Instant,
     entries: Vec<NodeEntry>,
     /// When a quarantine ends, or when a node is asked again whether it is armed.
     pub(crate) timers: Timers,
@@ -146,6 +152,8 @@ impl Nodes {
             can_push: NodeSet::EMPTY,
             awaited: NodeSet::first(count),
             late: NodeSet::EMPTY,
+            silent: NodeSet::EMPTY,
+            silent_since: Instant::ORIGIN,
             entries: names.map(|name| NodeEntry::new(name, options)).collect(),
             timers: Timers::default(),
         }
@@ -176,6 +184,7 @@ impl Nodes {
             &mut self.can_push,
             &mut self.awaited,
             &mut self.late,
+            &mut self.silent,
         ];
         for set in sets {
             set.remove(node);
@@ -238,6 +247,22 @@ impl Nodes {
 
     fn trust(&self, node: NodeId) -> Option<&Trust> {
         self.entries.get(node.index()).map(|entry| &entry.trust)
+    }
+
+    /// A round was decided without these nodes.
+    pub(crate) fn note_silence(&mut self, now: Instant, nodes: NodeSet) {
+        if self.silent.is_empty() {
+            (self.silent, self.silent_since) = (nodes, now);
+        }
+    }
+
+    /// The nodes for which a split vote does not wait.
+    pub(crate) fn late_at(&self, now: Instant) -> NodeSet {
+        if self.silent_since + LONG_SILENCE <= now {
+            self.late.union(self.silent)
+        } else {
+            self.late
+        }
     }
 
     /// Whether grants of this node do not count at present.

@@ -621,6 +621,32 @@ fn the_other_client_yields() {
 }
 
 #[test]
+fn a_split_vote_does_not_wait_for_a_node_that_was_silent_in_an_earlier_round() {
+    // how long ago the earlier round was, whether the third node has answered it since, whether the client waits
+    for (ago, has_answered, waits) in [(50, false, false), (50, true, true), (5, false, true)] {
+        let mut world = World::new(3);
+        world.acquire_key("other", Wait::Try);
+        let earlier = world.command(Operation::Acquire);
+        world.answer(0, &earlier, Said::Done);
+        world.answer(1, &earlier, Said::Done);
+        acquired(world.event());
+        world.run_to(ago);
+        if has_answered {
+            world.answer(2, &earlier, Said::Done);
+        }
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.answer(0, &command, held(TTL));
+        world.answer(1, &command, Said::Done);
+        assert_eq!(
+            world.next_command().is_none(),
+            waits,
+            "{ago} ms, {has_answered}"
+        );
+    }
+}
+
+#[test]
 fn a_rival_that_never_yields_is_left_alone_after_eight_rounds() {
     let (mut world, _) = split(0, 1, Wait::Try);
     let mut rounds = 1;
