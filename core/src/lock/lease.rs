@@ -184,15 +184,12 @@ impl Lease {
         validity: Validity,
     ) -> Self {
         let ttl = request.ttl;
-        let renew_at = if !request.auto_extend {
-            Instant::NEVER
-        } else if round.refused.is_empty() {
+        let renew_at = if request.auto_extend {
             renew_at(id, round.started, ttl)
         } else {
-            // Renew early, to put our key on the nodes that refused it. We need them if another node fails.
-            renew_at(id, round.started, ttl).min(cx.now + cx.config.timing.retry.longest)
+            Instant::NEVER
         };
-        Self {
+        let mut lease = Self {
             id,
             keys: request.keys.clone(),
             user_data: request.user_data,
@@ -221,6 +218,20 @@ impl Lease {
             reloaded: NodeSet::EMPTY,
             failures: 0,
             repaired: NodeSet::EMPTY,
+        };
+        if !round.refused.is_empty() {
+            lease.renew_early(cx);
+        }
+        lease
+    }
+
+    /// A node has refused our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the
+    /// age of the lock, because the other owner's key may stay for long.
+    fn renew_early(&mut self, cx: &Context) {
+        if self.auto_extend && self.renew_at != Instant::NEVER {
+            let age = cx.now.duration_since(self.window.from);
+            let pause = age.max(cx.config.timing.retry.longest);
+            self.renew_at = self.renew_at.min(cx.now + pause);
         }
     }
 
@@ -272,6 +283,9 @@ impl Lease {
             Ok(_) | Err(CommandError::NotSent(_)) => {
                 self.may_hold.remove(node);
                 self.missing.insert(node);
+                if answer.is_ok() {
+                    self.renew_early(cx);
+                }
             }
             // the next renewal repairs the node
             Err(CommandError::Refused(_)) => {}
@@ -446,6 +460,9 @@ impl Lease {
         let is_late = renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         self.keys_last(cx.keys_end(self.ttl));
+        if is_late && vote == RenewalVote::HeldByOther {
+            self.renew_early(cx);
+        }
         if is_late && vote == RenewalVote::Missing {
             self.repair(cx, node.into());
         } else {
@@ -491,6 +508,9 @@ impl Lease {
             self.failures = 0;
             if self.auto_extend {
                 self.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
+            }
+            if !renewal.held_by_other.is_empty() {
+                self.renew_early(cx);
             }
             cx.emit(Event::Extended(Extended {
                 lock,
@@ -587,6 +607,7 @@ impl Lease {
             }
             Ok(AcquireReply::HeldByOther(_)) => {
                 self.missing.insert(node);
+                self.renew_early(cx);
                 // we may still have some of several keys there, as the release will show
                 if !self.keys.are_several() {
                     self.may_hold.remove(node);

@@ -371,6 +371,38 @@ fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
     assert_eq!(world.command(Operation::Repair).to, nodes(&[0]));
 }
 
+/// The node refuses after the grant, and the rival's key stays for a while. The pauses between the renewals double.
+#[test]
+fn a_node_with_the_key_of_a_rival_is_asked_again_until_it_is_repaired() {
+    for order in [[0, 1, 2], [1, 2, 0]] {
+        let mut world = World::new(3);
+        let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+        world.set.acquire(world.now, request).unwrap();
+        let command = world.command(Operation::Acquire);
+        world.answer(1, &command, Said::Done);
+        world.answer(2, &command, Said::Done);
+        world.answer(0, &command, held(TTL));
+        for (due, said) in [(200, held(TTL)), (400, held(TTL)), (800, Said::Missing)] {
+            world.event();
+            world.run_to(3_000);
+            assert_eq!(world.now, at(due));
+            let renewal = world.command(Operation::Extend);
+            for index in order {
+                world.answer(
+                    index,
+                    &renewal,
+                    if index == 0 { said.clone() } else { Said::Done },
+                );
+            }
+        }
+        let repair = world.command(Operation::Repair);
+        world.answer(0, &repair, Said::Done);
+        world.event();
+        world.run_to(3_000);
+        world.no_command();
+    }
+}
+
 #[test]
 fn a_node_that_comes_after_the_grant_gets_the_key_at_once() {
     let mut world = World::unconnected(&config(3));
