@@ -581,6 +581,11 @@ impl Acquisition {
             rounds: self.attempt,
             waited: cx.now.duration_since(self.requested),
         }));
+        if let Some(detached) = self.request.adopts {
+            // the other nodes may still have the detached owner, whose key would block a repair and outlast our release
+            let others = round.group.voters.difference(round.granted);
+            cx.delete_key(self.request.keys.clone(), detached.owner, others);
+        }
         let mut lease = Lease::new(cx, (self.id, self.attempt), &self.request, round, validity);
         lease.places = self.places.map(Box::new);
         Some(lease)

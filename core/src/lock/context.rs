@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::release::PendingRelease;
 use super::renewals::Renewals;
-use super::round::Round;
+use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
@@ -145,6 +145,20 @@ impl Context {
         let id = self.add_release(release);
         self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
+    }
+
+    /// Deletes the key of an owner that may belong to another client.
+    pub(crate) fn delete_key(&mut self, keys: Keys, owner: Owner, on: NodeSet) {
+        if on.is_empty() {
+            return;
+        }
+        // there is no acquire of ours to wait for
+        let window = AcquireWindow {
+            from: self.now,
+            until: self.now,
+        };
+        let ends = (self.keys_end(self.config.max_ttl), window);
+        self.start_release(PendingRelease::new(keys, owner, on, on.len(), ends));
     }
 
     /// Adds a release without sending it.

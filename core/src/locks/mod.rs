@@ -32,7 +32,7 @@ use crate::lock::acquire::{Acquisition, Next, State};
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
 use crate::lock::release::PendingRelease;
-use crate::lock::round::{AcquireWindow, RoundAnswer};
+use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::request::{
@@ -268,16 +268,8 @@ impl Locks {
         let keys = key.into().into();
         self.closing.check()?;
         check_keys(&self.cx.config, &keys)?;
-        let (now, longest) = (self.cx.now, self.cx.config.max_ttl.as_duration());
-        let group = self.cx.group(&keys, self.cx.nodes.connected);
-        // there is no acquire of ours to wait for
-        let window = AcquireWindow {
-            from: now,
-            until: now,
-        };
-        let ends = (now + longest, window);
-        let release = PendingRelease::new(keys, owner, group.voters, group.needed, ends);
-        self.cx.start_release(release);
+        let voters = self.cx.group(&keys, self.cx.nodes.connected).voters;
+        self.cx.delete_key(keys, owner, voters);
         Ok(())
     }
 

@@ -17,11 +17,43 @@ use quorlock_driver::{AcquireError, Client, Guard, Job, JobRun, JobTurn};
 use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
 
 fn client(fleet: &Fleet) -> Client {
     let builder = deployed(quorlock_tokio::builder());
     builder.nodes(fleet.urls()).unwrap().build().unwrap()
+}
+
+/// A client whose last node is 20 ms away in each direction. So that node connects after the others.
+fn client_with_a_far_node(fleet: &Fleet) -> (Client, Proxy) {
+    let proxy = Proxy::start(fleet[2].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(20)));
+    let mut urls = fleet.urls();
+    urls[2] = format!("redis://{}", proxy.address());
+    let builder = deployed(quorlock_tokio::builder());
+    (builder.nodes(urls).unwrap().build().unwrap(), proxy)
+}
+
+/// Waits until all nodes have the key of this guard.
+fn wait_for_all_nodes(fleet: &Fleet, guard: &Guard) {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    let (key, owner) = (str::from_utf8(guard.key()).unwrap(), guard.owner().text());
+    for server in fleet.iter() {
+        while Connection::to(server)
+            .call(&["GET", key])
+            .value()
+            .as_bytes()
+            != Some(&owner)
+        {
+            assert!(
+                Instant::now() < deadline,
+                "{} does not get the key",
+                server.url()
+            );
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
 }
 
 /// Counts those who are inside, and the most at one time.
@@ -136,6 +168,16 @@ fn a_waiter_gets_the_lock_when_the_short_lease_of_an_adoption_ends() {
         let _guard = granted.join().unwrap().unwrap();
         assert!(!adopted.is_held());
     });
+}
+
+#[test]
+fn an_adoption_reaches_a_node_that_connects_late() {
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    let (worker, _proxy) = client_with_a_far_node(&fleet);
+    let adopted = block_on(worker.adopt(&holder.detach().unwrap())).unwrap();
+    wait_for_all_nodes(&fleet, &adopted);
 }
 
 #[test]
