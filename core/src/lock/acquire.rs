@@ -439,6 +439,9 @@ impl Acquisition {
             Ok(AcquireReply::Granted) if cx.nodes.is_distrusted(node) => return Vote::Failed,
             Ok(AcquireReply::Granted) => return Vote::Granted,
             Ok(AcquireReply::DeadlinePassed) => (Vote::Declined, Problem::DeadlinePassed),
+            Ok(AcquireReply::HeldByOther(None)) if self.request.adopts.is_some() => {
+                (Vote::Refused, Problem::NothingToAdopt)
+            }
             Ok(AcquireReply::HeldByOther(left)) => {
                 if let Some(left) = left {
                     self.note_owner(cx, node, left);
@@ -635,7 +638,7 @@ impl Acquisition {
     fn has_no_chance(&self, cx: &Context, round: &Round) -> bool {
         let refusals = self.history().refusals.iter();
         let gone = refusals
-            .filter(|it| it.at >= round.started && it.problem == Problem::Held(None))
+            .filter(|it| it.at >= round.started && it.problem == Problem::NothingToAdopt)
             .map(|it| it.node);
         let lease_ends = self.requested + self.request.ttl.as_duration();
         !round.group.suffices_without(gone.collect())
@@ -765,7 +768,20 @@ impl Acquisition {
         }
     }
 
-    pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
+    pub(super) fn fail(
+        &mut self,
+        cx: &mut Context,
+        round: &Round,
+        mut reason: AcquireFailure,
+    ) -> Next {
+        let is_contended = matches!(reason, AcquireFailure::Contended { .. });
+        if is_contended
+            && self.request.adopts.is_some()
+            && round.group.suffices_without(round.refused)
+        {
+            // with the nodes that have failed, the lock may still be adopted
+            reason = AcquireFailure::Unreachable;
+        }
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,

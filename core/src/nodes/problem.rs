@@ -36,6 +36,8 @@ pub enum Problem {
     NeedsInfo(Box<str>),
     /// The server refuses scripts, for this reason. Locks need them.
     NeedsScripts(Box<str>),
+    /// The node does not have the lock that the request wants to adopt.
+    NothingToAdopt,
     /// The key is free there, but another client is ahead in the queue. Its place ends after this time, unless it is renewed.
     NotNext(Duration),
     /// The node was armed with another longest lease than ours. All clients must use the same one.
@@ -102,6 +104,7 @@ impl Problem {
             | Self::Held(_)
             | Self::KeyDeleted
             | Self::Moving
+            | Self::NothingToAdopt
             | Self::NotNext(_)
             | Self::Overloaded
             | Self::Quarantined(_)
@@ -144,6 +147,7 @@ impl fmt::Display for Problem {
             Self::KeyDeleted => {
                 f.write_str("the key was deleted, but its owner may not know that yet")
             }
+            Self::NothingToAdopt => f.write_str("it does not have the lock of the ticket"),
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
             Self::NeedsScripts(words) => {
                 write!(

@@ -180,6 +180,27 @@ fn an_adoption_reaches_a_node_that_connects_late() {
     wait_for_all_nodes(&fleet, &adopted);
 }
 
+/// One node never got the key, and another one is frozen. The worker must not take its message for a duplicate.
+#[test]
+fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
+    let fleet = Fleet::start(3);
+    fleet[2].pause();
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let ticket = holder.detach().unwrap();
+    fleet[2].resume();
+    fleet[0].pause();
+    let worker = client(&fleet);
+    let adoption = worker.lock("job").ticket(&ticket);
+    let refused = block_on(adoption.acquire_within(Duration::from_millis(500))).unwrap_err();
+    assert!(
+        matches!(refused, AcquireError::Unreachable { .. }),
+        "{refused}"
+    );
+    assert!(!refused.to_string().contains("another owner"), "{refused}");
+    fleet[0].resume();
+    let _adopted = block_on(worker.adopt(&ticket)).unwrap();
+}
+
 #[test]
 fn a_host_learns_that_its_job_may_run_again() {
     let fleet = Fleet::start(3);
