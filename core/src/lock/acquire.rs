@@ -245,13 +245,14 @@ impl Acquisition {
     }
 
     /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for
-    /// the next waiter of a fair queue, there is no such script: the nodes get the release first, and then the acquire.
+    /// requests that must respect a fair queue, there is no such script: the nodes get the release first, and then the acquire.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
             return NodeSet::EMPTY;
         };
-        if release.keys.are_several() || release.successor.is_some() {
+        let is_fair_try = self.places.is_some() && self.request.wait == Wait::Try;
+        if release.keys.are_several() || release.successor.is_some() || is_fair_try {
             cx.send_release(id, asked, false);
             return NodeSet::EMPTY;
         }
@@ -495,9 +496,9 @@ impl Acquisition {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
         };
-        // fair queues decide which client goes on, and a lock is adopted in a single round
-        let may_keep =
-            round.contest.kept < MAX_KEPT && self.places.is_none() && self.request.adopts.is_none();
+        // fair queues decide which of their waiters goes on, and a lock is adopted in a single round
+        let has_place = self.places.is_some() && self.request.wait != Wait::Try;
+        let may_keep = round.contest.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
         let is_patient = round.contest.rivals.is_empty() && round.freed.is_empty();
         let late = match &self.history {

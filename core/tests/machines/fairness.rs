@@ -489,3 +489,32 @@ fn the_key_of_a_queue_can_not_be_locked() {
     let error = world.set.acquire(world.now, request).unwrap_err();
     assert_eq!(error, RequestError::ReservedKey);
 }
+
+/// Three clients try at once, and each gets one node. They have no places, so no queue can decide between them.
+#[test]
+fn of_single_tries_in_a_split_vote_the_one_with_the_first_node_goes_on() {
+    for (ours, next) in [(0, Some(Operation::Acquire)), (1, None)] {
+        let mut world = world_of(&fair(3));
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.answer(ours, &command, Said::Done);
+        world.answer(1 - ours, &command, held(LEFT));
+        world.answer(2, &command, held(LEFT));
+        world.run_to(10);
+        assert_eq!(world.command(Operation::Release).to, nodes(&[ours]));
+        assert_eq!(world.next_command().map(|it| it.operation()), next);
+    }
+}
+
+/// A handover takes a free key without a look at the queue.
+#[test]
+fn a_single_try_that_keeps_its_votes_does_not_overtake_the_queue_of_a_silent_node() {
+    let mut world = world_of(&fair(3));
+    world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, Said::Done);
+    world.answer(1, &command, held(LEFT));
+    world.run_to(10);
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 2]));
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 1, 2]));
+}
