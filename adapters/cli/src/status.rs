@@ -87,6 +87,11 @@ pub(crate) fn status(
                 let former = status.holder;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
                 is_kept = has_kept(&former, &status.holder);
+                for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
+                    complain(format!(
+                        "{name} may still have the key: unlock again when it answers"
+                    ));
+                }
             }
             if client.is_cluster() {
                 // shows only the primary that has the key

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorlock_core::{CommandError, Keys, Owner, RequestError, StoredLock, event::Holder};
+use quorlock_core::{CommandError, Keys, Owner, Problem, RequestError, StoredLock, event::Holder};
 use smallvec::SmallVec;
 
 use crate::metrics::Metrics;
@@ -64,8 +64,8 @@ impl Client {
     /// Returns who holds the lock `key`, without acquiring it. The answer may be out of date when it arrives: to act on it,
     /// acquire the lock.
     ///
-    /// This asks all connected nodes that vote on the key, also those in quarantine. [`ready`](Self::ready) waits for
-    /// connections. A node that does not answer can delay this by 5 s
+    /// This asks all connected nodes that vote on the key, also those in quarantine. A client that was just built waits up to
+    /// 500 ms for its connections; [`ready`](Self::ready) can wait longer. A node that does not answer can delay this by 5 s
     /// ([`Timing::round_timeout`](quorlock_core::Timing::round_timeout)).
     ///
     /// ```no_run
@@ -86,8 +86,13 @@ impl Client {
     /// The key is not valid for a lock, or the client is closed.
     pub async fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let state = &self.handle.state;
-        let inspection = state.inspect(owned(key))?;
-        let found = inspection.wait(Clone::clone).await?;
+        let key = owned(key);
+        let mut found = state.inspect(key.clone())?.wait(Clone::clone).await?;
+        let not_connected = Err(CommandError::NotSent(Problem::Connecting));
+        let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
+        if was_early && found.holder() == Holder::Unknown && nodes::first_connections(state).await {
+            found = state.inspect(key)?.wait(Clone::clone).await?;
+        }
         Ok(LockStatus {
             holder: found.holder(),
             nodes: named(&state.names(), found.nodes),
@@ -96,12 +101,13 @@ impl Client {
 
     /// Takes a lock away from its holder, for example because the holder is dead. Also removes the mark of a
     /// [`job`](Self::job) that is done. A holder that is alive notices this at its next renewal, and may act until then.
-    /// Returns who has the lock afterwards.
+    /// Returns who has the lock afterwards. A node without an answer in [`LockStatus::nodes`] may keep its key.
     ///
     /// # Errors
     /// The key is not valid for a lock, or the client is closed.
     pub async fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let key = owned(key);
+        nodes::first_connections(&self.handle.state).await;
         let found = self.inspect(&key).await?;
         let stored = found
             .nodes

@@ -7,9 +7,9 @@ use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
 
-use quorlock_core::{NodeId, NodeSet, Problem, event::Warning};
+use quorlock_core::{Instant, NodeId, NodeSet, Problem, event::Warning};
 
-use crate::runtime::Alarm;
+use crate::runtime::{Alarm, within};
 use crate::shared::{AllNames, ClientState, Shared};
 
 /// Names of some nodes of a client. Cheap to clone.
@@ -184,6 +184,26 @@ impl fmt::Display for NotReady {
         }
         Ok(())
     }
+}
+
+/// Waits for the first connections of a new client, until the client is half a second old. Returns false if it is older.
+pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
+    const YOUNG: Duration = Duration::from_millis(500);
+    let left = Instant::since_origin(YOUNG).duration_since(state.now());
+    if left.is_zero() {
+        return false;
+    }
+    let is_connecting = || {
+        let connects = |node: &NodeStatus| node.problem == Some(Problem::Connecting);
+        NodeStatus::of_all(state).iter().any(connects)
+    };
+    let mut watch = NodeWatch::new(Arc::clone(state));
+    let connected = async {
+        while is_connecting() && watch.changed().await.is_some() {}
+        Ok(())
+    };
+    let _in_time = within(&*state.runtime, left, connected).await;
+    true
 }
 
 /// See [`Client::ready`].

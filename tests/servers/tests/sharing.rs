@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{AcquireError, Client, Guard, Job, JobRun, JobTurn};
+use quorlock_driver::{AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn};
 use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
@@ -199,6 +199,24 @@ fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
     assert!(!refused.to_string().contains("another owner"), "{refused}");
     fleet[0].resume();
     let _adopted = block_on(worker.adopt(&ticket)).unwrap();
+}
+
+#[test]
+fn a_new_client_inspects_and_unlocks_on_all_nodes() {
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    let found = block_on(client(&fleet).inspect("job")).unwrap();
+    assert!(matches!(found.holder, Holder::Held { .. }), "{found:?}");
+    let (operator, _proxy) = client_with_a_far_node(&fleet);
+    assert_eq!(
+        block_on(operator.unlock("job")).unwrap().holder,
+        Holder::Free
+    );
+    for server in fleet.iter() {
+        let exists = Connection::to(server).call(&["EXISTS", "job"]);
+        assert_eq!(exists.value().as_int(), Some(0));
+    }
 }
 
 #[test]

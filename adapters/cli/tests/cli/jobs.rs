@@ -240,3 +240,16 @@ fn a_key_that_is_no_lock_is_not_taken_away() {
         assert!(unlocked.stderr.contains(words), "{}", unlocked.stderr);
     }
 }
+
+#[test]
+fn unlock_names_a_node_that_may_keep_the_mark() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let job = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+    assert_eq!(job.code(), 0, "{}", job.stderr);
+    fleet[2].kill();
+    let unlocked = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
+    let words = format!("{} may still have the key", fleet[2].port());
+    assert!(unlocked.stderr.contains(&words), "{}", unlocked.stderr);
+}
