@@ -6,9 +6,9 @@ use core::time::Duration;
 use std::time::Instant;
 
 use quorlock_core::event::Holder;
-use quorlock_core::{FencingToken, RequestError, Ttl, TtlError};
+use quorlock_core::{FencingToken, Owner, RequestError, Ttl, TtlError};
 
-use crate::client::Client;
+use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
 use crate::guard::{Guard, LostFuture};
 use crate::request::Request;
@@ -115,7 +115,8 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// The job runs at most once each time, as long as a majority of the nodes does not lose its keys.
+    /// The job runs at most once each time, as long as a majority of the nodes has the mark. A node does not have it if it
+    /// was down at the end of the job, or has lost its keys since.
     pub fn job(&self, name: impl AsRef<[u8]>) -> Job {
         Job::new(self.lock(name))
     }
@@ -276,23 +277,43 @@ impl Job {
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
     /// to [`finish`](Guard::finish).
     pub async fn is_marked(&self, ended: Instant, rest: Duration) -> bool {
+        let is_done = self
+            .status()
+            .await
+            .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
         // after this time, the mark may be gone again
-        self.marked_for().await.is_some() || self.now().saturating_duration_since(ended) >= rest
+        is_done || self.now().saturating_duration_since(ended) >= rest
     }
 
     fn now(&self) -> Instant {
         self.request.client().runtime().now()
     }
 
-    /// How long the job is still marked as done; `None` if too few nodes have the mark. Then another host may run it again.
+    /// What the nodes store for the job, if they answer in time.
+    async fn status(&self) -> Option<LockStatus> {
+        let (client, keys) = (self.request.client(), self.request.keys().ok()?);
+        self.within(PATIENCE, client.inspect(keys.first()))
+            .await?
+            .ok()
+    }
+
+    /// How long the job is still marked as done; `None` if too few nodes can have the mark. Then this host may run it.
+    ///
+    /// Nodes without an answer count if another node has the mark. Otherwise this host would wait until that mark has expired,
+    /// and then run the job again.
     async fn marked_for(&self) -> Option<Duration> {
-        let keys = self.request.keys().ok()?;
-        let client = self.request.client();
-        let status = self.within(PATIENCE, client.inspect(keys.first()));
-        let status = status.await?.ok()?;
-        match status.holder {
-            Holder::Done(left) => Some(left),
-            Holder::Free | Holder::Held { .. } | Holder::Unknown => None,
+        let status = self.status().await?;
+        if let Holder::Done(left) = status.holder {
+            return Some(left);
         }
+        let answers = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+        let unanswered = status.nodes.len() - answers.clone().count();
+        let marks = answers.filter(|it| it.owner.as_deref() == Some(&Owner::DONE.text()));
+        let may_be_quorum =
+            marks.clone().count() + unanswered >= self.request.client().votes_needed();
+        marks
+            .filter_map(|it| it.left)
+            .min()
+            .filter(|_| may_be_quorum)
     }
 }

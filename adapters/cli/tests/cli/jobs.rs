@@ -253,3 +253,21 @@ fn unlock_names_a_node_that_may_keep_the_mark() {
     let words = format!("{} may still have the key", fleet[2].port());
     assert!(unlocked.stderr.contains(&words), "{}", unlocked.stderr);
 }
+
+/// The second host finds one mark, one free node and one frozen node. It must not run the job when the mark has expired.
+#[test]
+fn a_job_runs_once_if_two_nodes_are_frozen_one_after_the_other() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let runs_without = |frozen: usize| {
+        fleet[frozen].pause();
+        let job = outcome(run_on(
+            &fleet.urls(),
+            &["--every", "30s", "key", "echo", "ran"],
+        ));
+        fleet[frozen].resume();
+        assert_eq!(job.code(), 0, "{}", job.stderr);
+        job.stdout.contains("ran")
+    };
+    assert_eq!([2, 0].map(runs_without), [true, false]);
+}
