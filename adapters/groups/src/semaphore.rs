@@ -6,7 +6,8 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
 
-use futures_util::future::{Either, select, select_all};
+use futures_util::future::{BoxFuture, Either, select, select_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, Request, Runtime, Timer};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
@@ -24,7 +25,8 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 /// A waiter aims to try all permits in this time. Its pause stays between [`SHORTEST_PAUSE`] and [`PAUSE`].
 const SWEEP: Duration = Duration::from_secs(5);
 
-/// How long such a try may take. The nodes of a permit may be down.
+/// How long a caller that does not wait lets a try run before it also tries the next permit. This is long, because two tries at
+/// once may take two permits for a moment, and another such caller would be refused.
 const TRY: Duration = Duration::from_secs(1);
 
 /// After this time, a caller doubles the number of permits that it waits for. Each further step takes twice as long.
@@ -122,7 +124,7 @@ impl Semaphore {
         let (behind, ahead) = self.permits.split_at(first);
         let permits: Vec<&Request> = ahead.iter().chain(behind).collect();
         if patience.is_zero() {
-            return first_free(&permits).await;
+            return first_free(&*runtime, &permits).await;
         }
         // the first permit that is granted is ours, and the others are released
         let wait = |permit: &&Request| Box::pin(wait_for(&*runtime, (*permit).clone(), left));
@@ -177,6 +179,7 @@ async fn wait_for(
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
 async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
+    let mut tries = Tries::new(runtime, PAUSE);
     for tried in 0.. {
         let others = permits.iter().skip(waits_for.load(Ordering::Relaxed));
         let Some(permit) = others.clone().nth(tried % others.len().max(1)) else {
@@ -186,11 +189,12 @@ async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicU
             let count = u32::try_from(others.len()).unwrap_or(u32::MAX);
             sleep(runtime, (SWEEP / count).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
-        let attempt = pin!((*permit).clone().try_acquire());
-        if let Either::Left((Ok(guard), _)) = select(attempt, sleep(runtime, TRY)).await {
+        if let Some(guard) = tries.ask(permit).await {
             return guard;
         }
     }
+    // releases what open tries may still get
+    drop(tries);
     pending().await
 }
 
@@ -199,13 +203,62 @@ fn sleep(runtime: &dyn Runtime, span: Duration) -> Pin<Box<dyn Timer>> {
 }
 
 /// Tries each of these permits once, until one is free.
-async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
-    let mut tried = Err(KeysError::None.into());
+async fn first_free(runtime: &dyn Runtime, permits: &[&Request]) -> Result<Guard, AcquireError> {
+    let mut tries = Tries::new(runtime, TRY);
     for permit in permits {
-        tried = (*permit).clone().try_acquire().await;
-        if tried.is_ok() {
-            break;
+        if let Some(guard) = tries.ask(permit).await {
+            return Ok(guard);
         }
     }
-    tried
+    while let Some((_, tried)) = tries.open.next().await {
+        match tried {
+            Ok(guard) => return Ok(guard),
+            Err(error) => tries.last_error = error,
+        }
+    }
+    Err(tries.last_error)
+}
+
+/// Single tries for one permit after the other. A slow try goes on beside the later ones: its nodes may be far away, or down.
+struct Tries<'a> {
+    runtime: &'a dyn Runtime,
+    /// How long a try holds up the next one.
+    patience: Duration,
+    /// Each try returns its number and its result.
+    open: FuturesUnordered<BoxFuture<'static, (u64, Result<Guard, AcquireError>)>>,
+    started: u64,
+    last_error: AcquireError,
+}
+
+impl<'a> Tries<'a> {
+    fn new(runtime: &'a dyn Runtime, patience: Duration) -> Self {
+        Self {
+            runtime,
+            patience,
+            open: FuturesUnordered::new(),
+            started: 0,
+            last_error: KeysError::None.into(),
+        }
+    }
+
+    /// Tries a permit. Returns a guard if this try or an earlier one succeeds in time.
+    async fn ask(&mut self, permit: &Request) -> Option<Guard> {
+        self.started += 1;
+        let (number, attempt) = (self.started, permit.clone().try_acquire());
+        self.open
+            .push(Box::pin(async move { (number, attempt.await) }));
+        let mut timer = sleep(self.runtime, self.patience);
+        while let Either::Left((Some((ended, tried)), _)) =
+            select(self.open.next(), &mut timer).await
+        {
+            match tried {
+                Ok(guard) => return Some(guard),
+                Err(error) => self.last_error = error,
+            }
+            if ended == number {
+                break;
+            }
+        }
+        None
+    }
 }

@@ -434,3 +434,17 @@ fn a_permit_waits_for_nodes_that_do_not_vote_yet() {
         let _guard = block_on(gpus.acquire_within(Duration::from_secs(20))).unwrap();
     });
 }
+
+/// A semaphore begins with a random permit, so there are several tries.
+#[test]
+fn a_frozen_shard_does_not_hide_the_permits_of_another_one() {
+    let fleets = [Fleet::start(1), Fleet::start(1)];
+    fleets[0][0].pause();
+    for round in 0..10 {
+        let clients = fleets.each_ref().map(client);
+        let permit = |number: usize| clients[number / 3].lock(format!("gpu{round}#{number}"));
+        let gpus = Semaphore::over((0..4).map(permit));
+        let permit = block_on(gpus.acquire_within(Duration::from_millis(900))).unwrap();
+        assert!(permit.key().ends_with(b"#3"));
+    }
+}
