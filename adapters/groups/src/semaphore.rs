@@ -118,13 +118,22 @@ impl Semaphore {
                 .runtime(),
         );
         let began = runtime.now();
-        let left = || patience.saturating_sub(runtime.now().saturating_duration_since(began));
+        let waited = || runtime.now().saturating_duration_since(began);
+        let left = || patience.saturating_sub(waited());
+        let with_whole_time = |mut error: AcquireError| {
+            if let Some(refusal) = error.refusal_mut() {
+                refusal.waited = waited();
+            }
+            error
+        };
         let origin = Arc::clone(&self.origin);
         let first = origin.wrapping_add(Arc::strong_count(&origin)) % self.permits.len();
         let (behind, ahead) = self.permits.split_at(first);
         let permits: Vec<&Request> = ahead.iter().chain(behind).collect();
         if patience.is_zero() {
-            return first_free(&*runtime, &permits).await;
+            return first_free(&*runtime, &permits)
+                .await
+                .map_err(with_whole_time);
         }
         // the first permit that is granted is ours, and the others are released
         let wait = |permit: &&Request| Box::pin(wait_for(&*runtime, (*permit).clone(), left));
@@ -143,7 +152,7 @@ impl Semaphore {
                         still.extend(others.next().map(wait));
                     }
                     if decided.is_ok() || still.is_empty() {
-                        return decided;
+                        return decided.map_err(with_whole_time);
                     }
                     waiting = select_all(still);
                 }

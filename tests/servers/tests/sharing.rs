@@ -448,3 +448,13 @@ fn a_frozen_shard_does_not_hide_the_permits_of_another_one() {
         assert!(permit.key().ends_with(b"#3"));
     }
 }
+
+#[test]
+fn the_error_of_a_semaphore_has_the_whole_time_of_waiting() {
+    let fleet = Fleet::start(1);
+    let gpus = Semaphore::new(&client(&fleet), "gpu", 2);
+    let _permits = [(); 2].map(|()| block_on(gpus.acquire()).unwrap());
+    let patience = Duration::from_millis(700);
+    let refused = block_on(gpus.acquire_within(patience)).unwrap_err();
+    assert!(refused.refusal().unwrap().waited >= patience, "{refused}");
+}
