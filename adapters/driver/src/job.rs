@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::time::Instant;
 
 use quorlock_core::event::Holder;
-use quorlock_core::{FencingToken, Owner, RequestError, Ttl, TtlError};
+use quorlock_core::{FencingToken, Owner, Problem, RequestError, Ttl, TtlError};
 
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
@@ -164,7 +164,8 @@ impl Job {
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
     /// # Errors
-    /// The nodes refuse the lock permanently, or the lock was lost and the work was stopped.
+    /// The nodes refuse the lock permanently, or the lock was lost and the work was stopped. [`AcquireError::Unreachable`] if
+    /// another host may have done the job, and the nodes that would know were silent until its mark expired.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -216,13 +217,23 @@ impl Job {
             Duration::ZERO => PATIENCE,
             span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         };
+        let mut doubt: Option<Doubt> = None;
         let mut tried = self.try_first(patience).await;
         loop {
             let mut refused = match tried {
-                Ok(guard) => return Ok(JobTurn::Mine(guard)),
+                Ok(guard) => {
+                    let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
+                        return Ok(JobTurn::Mine(guard));
+                    };
+                    let mut refusal = self
+                        .request
+                        .refusal(self.now().saturating_duration_since(began))?;
+                    (refusal.problems, refusal.held_here) = (doubt.problems, false);
+                    return Err(AcquireError::Unreachable { refusal });
+                }
                 Err(error) => error,
             };
-            if let Some(again) = self.marked_for().await {
+            if let Some(again) = self.marked_for(&mut doubt).await {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let waited = self.now().saturating_duration_since(began);
@@ -239,7 +250,7 @@ impl Job {
                 if let Some(tried) = self.within(step, &mut waiting).await {
                     break tried;
                 }
-                if let Some(again) = self.marked_for().await {
+                if let Some(again) = self.marked_for(&mut doubt).await {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
@@ -297,23 +308,44 @@ impl Job {
             .ok()
     }
 
-    /// How long the job is still marked as done; `None` if too few nodes can have the mark. Then this host may run it.
-    ///
-    /// Nodes without an answer count if another node has the mark. Otherwise this host would wait until that mark has expired,
-    /// and then run the job again.
-    async fn marked_for(&self) -> Option<Duration> {
+    /// How long the job is still marked as done on a quorum of the nodes. Also updates `doubt`.
+    async fn marked_for(&self, doubt: &mut Option<Doubt>) -> Option<Duration> {
+        let asked = self.now();
         let status = self.status().await?;
         if let Holder::Done(left) = status.holder {
             return Some(left);
         }
+        // once the marks have expired, no answer can show whether they were a quorum
+        if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
+            *doubt = Doubt::of(&status, asked, self.request.client().votes_needed());
+        }
+        None
+    }
+}
+
+/// Some nodes have the mark of a job. With the nodes that have not answered, they may be a quorum. So this host must not run the
+/// job if it gets the lock only because these marks have expired.
+struct Doubt {
+    /// When the first mark expires, at the earliest.
+    marks_end: Instant,
+    /// The nodes that have not answered.
+    problems: Box<[(String, Problem)]>,
+}
+
+impl Doubt {
+    fn of(status: &LockStatus, asked: Instant, needed: usize) -> Option<Self> {
         let answers = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let unanswered = status.nodes.len() - answers.clone().count();
         let marks = answers.filter(|it| it.owner.as_deref() == Some(&Owner::DONE.text()));
-        let may_be_quorum =
-            marks.clone().count() + unanswered >= self.request.client().votes_needed();
-        marks
-            .filter_map(|it| it.left)
-            .min()
-            .filter(|_| may_be_quorum)
+        let left = marks.clone().filter_map(|it| it.left).min()?;
+        let silent = status.nodes.iter().filter(|(_, it)| it.is_err());
+        let problems: Box<[_]> = silent
+            .map(|(name, _)| (name.clone(), Problem::Silent))
+            .collect();
+        // the server's clock may be faster than ours
+        let marks_end = asked.checked_add(left / 16 * 15)?;
+        (marks.count() + problems.len() >= needed).then_some(Self {
+            marks_end,
+            problems,
+        })
     }
 }

@@ -259,15 +259,43 @@ fn unlock_names_a_node_that_may_keep_the_mark() {
 fn a_job_runs_once_if_two_nodes_are_frozen_one_after_the_other() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);
-    let runs_without = |frozen: usize| {
+    let run_without = |frozen: usize| {
         fleet[frozen].pause();
         let job = outcome(run_on(
             &fleet.urls(),
-            &["--every", "30s", "key", "echo", "ran"],
+            &["--every", "14s", "key", "echo", "ran"],
         ));
         fleet[frozen].resume();
-        assert_eq!(job.code(), 0, "{}", job.stderr);
-        job.stdout.contains("ran")
+        (job.code(), job.stdout.contains("ran"))
     };
-    assert_eq!([2, 0].map(runs_without), [true, false]);
+    assert_eq!([2, 0].map(run_without), [(0, true), (69, false)]);
+}
+
+/// The host finds one mark, one free node and one frozen node. The frozen node decides when it answers again.
+#[test]
+fn one_mark_and_a_silent_node_do_not_skip_a_job() {
+    let _turn = turn::take();
+    for (deleted_on, runs) in [(0..2, true), (1..2, false)] {
+        let (fleet, marks) = (Fleet::start(3), Marks::new());
+        assert_eq!(
+            run_script(&fleet, &marks, &["--every", "1h"], "true")
+                .finish()
+                .code(),
+            0
+        );
+        for server in &fleet[deleted_on] {
+            Connection::to(server).call(&["DEL", "key"]);
+        }
+        fleet[0].pause();
+        let running = run_script(&fleet, &marks, &["--every", "1h"], "echo ran");
+        thread::sleep(Duration::from_secs(1));
+        fleet[0].resume();
+        let job = running.finish();
+        assert_eq!(
+            (job.code(), job.stdout.contains("ran")),
+            (0, runs),
+            "{}",
+            job.stderr
+        );
+    }
 }
