@@ -528,6 +528,9 @@ impl Acquisition {
             Decision::Pending => Next::Stay,
             Decision::Lost => {
                 let round = *round;
+                if self.needs_more_answers(&round) {
+                    return Next::Stay;
+                }
                 self.lose_round(cx, round)
             }
             Decision::Won => {
@@ -535,6 +538,17 @@ impl Acquisition {
                 self.win_round(cx, round)
             }
         }
+    }
+
+    /// Whether a lost round stays open, because the client can't tell yet why it is lost.
+    fn needs_more_answers(&self, round: &Round) -> bool {
+        // the open answers show whether the lock was adopted before, or only too few nodes can be reached
+        self.request.adopts.is_some()
+            && round.granted.is_empty()
+            && round.group.suffices_without(round.refused)
+            && !round
+                .group
+                .suffices_without(round.refused.union(round.open()))
     }
 
     /// A quorum has granted the lock.
@@ -587,7 +601,12 @@ impl Acquisition {
         }));
         if let Some(detached) = self.request.adopts {
             // the other nodes may still have the detached owner, whose key would block a repair and outlast our release
-            let others = round.group.voters.difference(round.granted);
+            let reachable = cx.nodes.connected.union(cx.nodes.awaited);
+            let others = round
+                .group
+                .voters
+                .intersection(reachable)
+                .difference(round.granted);
             cx.delete_key(self.request.keys.clone(), detached.owner, others);
         }
         let mut lease = Lease::new(cx, (self.id, self.attempt), &self.request, round, validity);
@@ -780,7 +799,7 @@ impl Acquisition {
             && self.request.adopts.is_some()
             && round.group.suffices_without(round.refused)
         {
-            // with the nodes that have failed, the lock may still be adopted
+            // the nodes that have not refused may still have the lock, and they are a quorum
             reason = AcquireFailure::Unreachable;
         }
         cx.emit(Event::AcquireFailed(AcquireFailed {

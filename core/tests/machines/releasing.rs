@@ -745,6 +745,38 @@ fn a_lock_is_adopted_where_its_owner_has_it() {
     assert_eq!(refused, Err(RequestError::SeveralDetached));
 }
 
+/// One node is down, and one connects late. Only that node can show whether the ticket was used.
+#[test]
+fn an_adoption_waits_for_the_answer_that_decides_its_error() {
+    let mut world = World::unconnected(&config(3));
+    world.ready(0);
+    world.down(2);
+    let (_, command) = adopt(&mut world, other_owner());
+    let missing = || both(Said::Missing, Said::HeldByOther(None));
+    world.answer(0, &command, missing());
+    world.no_event();
+    world.ready(1);
+    let command = world.command(Operation::HandOver);
+    world.answer(1, &command, missing());
+    let reason = failure(world.event()).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
+}
+
+#[test]
+fn after_an_adoption_closing_does_not_wait_for_a_node_that_was_down() {
+    let mut world = World::new(3);
+    world.down(2);
+    let (_, command) = adopt(&mut world, other_owner());
+    world.answer_all(&command, &both(Said::Done, Said::Done));
+    world.set.close(world.now, at(2_000));
+    let release = world.command(Operation::Release);
+    world.answer_all(&release, &Said::Done);
+    assert!(world.set.is_closed());
+}
+
 /// Two clients have some of the nodes each. Both return them to the former owner and try again.
 #[test]
 fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
