@@ -4,11 +4,13 @@ use core::future::pending;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Either, select, select_all};
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, Request, Runtime, Timer};
+use quorlock_driver::{
+    AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request, Runtime, Timer,
+};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
 /// time, all waiters would have to ask more often.
@@ -25,8 +27,8 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 /// A waiter aims to try all permits in this time. Its pause stays between [`SHORTEST_PAUSE`] and [`PAUSE`].
 const SWEEP: Duration = Duration::from_secs(5);
 
-/// How long a caller that does not wait lets a try run before it also tries the next permit. This is long, because two tries at
-/// once may take two permits for a moment, and another such caller would be refused.
+/// With `Duration::ZERO`, a silent shard holds up the tries on other shards for this long. A shorter time would often take two
+/// permits for a moment, and another caller would be refused.
 const TRY: Duration = Duration::from_secs(1);
 
 /// After this time, a caller doubles the number of permits that it waits for. Each further step takes twice as long.
@@ -188,22 +190,23 @@ async fn wait_for(
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
 async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
-    let mut tries = Tries::new(runtime, PAUSE);
+    let mut tries = Tries::new(permits);
     for tried in 0.. {
-        let others = permits.iter().skip(waits_for.load(Ordering::Relaxed));
-        let Some(permit) = others.clone().nth(tried % others.len().max(1)) else {
+        let first = waits_for.load(Ordering::Relaxed);
+        tries.waiting.retain(|(number, _)| *number >= first);
+        if tries.are_done() {
             break;
-        };
-        if tried >= permits.len() {
-            let count = u32::try_from(others.len()).unwrap_or(u32::MAX);
-            sleep(runtime, (SWEEP / count).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
-        if let Some(guard) = tries.ask(permit).await {
-            return guard;
+        if tried >= permits.len() {
+            let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);
+            sleep(runtime, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
+        }
+        match tries.next(runtime, PAUSE).await {
+            Some((_, Ok(guard))) => return guard,
+            Some((permit, Err(_))) => tries.waiting.push_back(permit),
+            None => {}
         }
     }
-    // releases what open tries may still get
-    drop(tries);
     pending().await
 }
 
@@ -213,61 +216,67 @@ fn sleep(runtime: &dyn Runtime, span: Duration) -> Pin<Box<dyn Timer>> {
 
 /// Tries each of these permits once, until one is free.
 async fn first_free(runtime: &dyn Runtime, permits: &[&Request]) -> Result<Guard, AcquireError> {
-    let mut tries = Tries::new(runtime, TRY);
-    for permit in permits {
-        if let Some(guard) = tries.ask(permit).await {
-            return Ok(guard);
+    let mut tries = Tries::new(permits);
+    let mut last = Err(KeysError::None.into());
+    while last.is_err() && !tries.are_done() {
+        if let Some((_, tried)) = tries.next(runtime, TRY).await {
+            last = tried;
         }
     }
-    while let Some((_, tried)) = tries.open.next().await {
-        match tried {
-            Ok(guard) => return Ok(guard),
-            Err(error) => tries.last_error = error,
-        }
-    }
-    Err(tries.last_error)
+    last
 }
 
-/// Single tries for one permit after the other. A slow try goes on beside the later ones: its nodes may be far away, or down.
+/// A permit, with its place in the order of one caller.
+type Permit<'a> = (usize, &'a Request);
+
+/// Single tries for one permit after the other. While a try is slow, permits on other nodes go first.
 struct Tries<'a> {
-    runtime: &'a dyn Runtime,
-    /// How long a try holds up the next one.
-    patience: Duration,
-    /// Each try returns its number and its result.
-    open: FuturesUnordered<BoxFuture<'static, (u64, Result<Guard, AcquireError>)>>,
-    started: u64,
-    last_error: AcquireError,
+    waiting: VecDeque<Permit<'a>>,
+    open: Vec<(Permit<'a>, BoxFuture<'static, Result<Guard, AcquireError>>)>,
 }
 
 impl<'a> Tries<'a> {
-    fn new(runtime: &'a dyn Runtime, patience: Duration) -> Self {
+    fn new(permits: &[&'a Request]) -> Self {
         Self {
-            runtime,
-            patience,
-            open: FuturesUnordered::new(),
-            started: 0,
-            last_error: KeysError::None.into(),
+            waiting: permits.iter().copied().enumerate().collect(),
+            open: Vec::new(),
         }
     }
 
-    /// Tries a permit. Returns a guard if this try or an earlier one succeeds in time.
-    async fn ask(&mut self, permit: &Request) -> Option<Guard> {
-        self.started += 1;
-        let (number, attempt) = (self.started, permit.clone().try_acquire());
-        self.open
-            .push(Box::pin(async move { (number, attempt.await) }));
-        let mut timer = sleep(self.runtime, self.patience);
-        while let Either::Left((Some((ended, tried)), _)) =
-            select(self.open.next(), &mut timer).await
-        {
-            match tried {
-                Ok(guard) => return Some(guard),
-                Err(error) => self.last_error = error,
-            }
-            if ended == number {
-                break;
-            }
-        }
-        None
+    fn are_done(&self) -> bool {
+        self.waiting.is_empty() && self.open.is_empty()
     }
+
+    /// Tries the next permit whose nodes have no open try. Returns the first try that ends within `patience`.
+    async fn next(
+        &mut self,
+        runtime: &dyn Runtime,
+        patience: Duration,
+    ) -> Option<(Permit<'a>, Result<Guard, AcquireError>)> {
+        let busy: Vec<_> = self.open.iter().map(|((_, it), _)| nodes_of(it)).collect();
+        let idle = self
+            .waiting
+            .iter()
+            .position(|(_, it)| !busy.contains(&nodes_of(it)));
+        if let Some(permit) = idle.and_then(|place| self.waiting.remove(place)) {
+            self.open
+                .push((permit, Box::pin(permit.1.clone().try_acquire())));
+        }
+        let open = select_all(self.open.iter_mut().map(|(_, attempt)| attempt));
+        let Either::Left(((tried, place, _), _)) = select(open, sleep(runtime, patience)).await
+        else {
+            return None;
+        };
+        Some((self.open.remove(place).0, tried))
+    }
+}
+
+/// The client of a permit, and its nodes that vote on the permit.
+fn nodes_of(permit: &Request) -> (Client, Option<NodeNames>) {
+    let client = permit.client();
+    let voters = permit
+        .keys()
+        .ok()
+        .and_then(|keys| client.voters(keys.first()));
+    (client, voters)
 }

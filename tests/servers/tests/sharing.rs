@@ -18,7 +18,7 @@ use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::servers::{Fleet, Server};
+use quorlock_tests::servers::{Fleet, Server, calls};
 
 fn client(fleet: &Fleet) -> Client {
     let builder = deployed(quorlock_tokio::builder());
@@ -457,4 +457,19 @@ fn the_error_of_a_semaphore_has_the_whole_time_of_waiting() {
     let patience = Duration::from_millis(700);
     let refused = block_on(gpus.acquire_within(patience)).unwrap_err();
     assert!(refused.refusal().unwrap().waited >= patience, "{refused}");
+}
+
+/// Two tries at once would take two permits for a moment.
+#[test]
+fn a_waiter_far_from_its_nodes_tries_one_permit_at_a_time() {
+    let fleet = Fleet::start(1);
+    let proxy = Proxy::start(fleet[0].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(80)));
+    let builder =
+        deployed(quorlock_tokio::builder()).nodes([format!("redis://{}", proxy.address())]);
+    let gpus = Semaphore::new(&builder.unwrap().build().unwrap(), "gpu", 16);
+    let _permit = block_on(gpus.acquire()).unwrap();
+    // one try, and the one or two permits that it has waited for
+    let taken = calls(&fleet[0], "set");
+    assert!(taken <= 3, "{taken}");
 }
