@@ -287,6 +287,7 @@ impl Lease {
                     self.renew_early(cx);
                 }
             }
+            Err(error) if error.wants_script() => self.renew_early(cx),
             // the next renewal repairs the node
             Err(CommandError::Refused(_)) => {}
         }

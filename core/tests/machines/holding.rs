@@ -371,6 +371,19 @@ fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
     assert_eq!(world.command(Operation::Repair).to, nodes(&[0]));
 }
 
+#[test]
+fn a_node_that_lacked_the_script_after_the_grant_gets_the_key_soon() {
+    let mut world = World::new(3);
+    world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.answer(1, &command, Said::Done);
+    world.answer(2, &command, Said::Done);
+    world.answer(0, &command, failed("NOSCRIPT No matching script"));
+    world.event();
+    world.run_to(200);
+    world.command(Operation::Extend);
+}
+
 /// The node refuses after the grant, and the rival's key stays for a while. The pauses between the renewals double.
 #[test]
 fn a_node_with_the_key_of_a_rival_is_asked_again_until_it_is_repaired() {
