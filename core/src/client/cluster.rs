@@ -1,6 +1,6 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
-//! The client asks for the map when it has connected to a node, lost a primary, or learned that a slot has moved. It asks again,
+//! The client asks for the map when a node connects, stalls or disconnects, and when a slot has moved. It asks again,
 //! with growing pauses, until it is connected to the primary of each slot. The pause is never shorter than the first one of
 //! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
 //! than another.

@@ -666,6 +666,8 @@ impl CoreClient {
                 // checks the link again at once: it may be time to end the connection as well
                 self.link_timers.set(node.index(), now);
                 self.locks.handle_node(now, node, NodeState::Stalled);
+                // a replica may have taken over
+                self.want_slots(now);
             }
         }
     }

@@ -461,6 +461,30 @@ fn a_waiter_asks_the_new_primary_at_once() {
     assert!(world.sent("a").contains(script::ACQUIRE.sha));
 }
 
+/// The primary is frozen, so its connection stays open. The renewal is due at 4.3 s.
+#[test]
+fn a_holder_leaves_a_frozen_primary_soon_after_its_renewal_is_overdue() {
+    let mut world = World::halves();
+    let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
+    world.client.acquire(world.now, request).unwrap();
+    world.sent("b");
+    world.receive("b", DONE);
+    for tick in 100..600 {
+        world.to(tick * 10);
+        if world.find("b").is_some() {
+            world.sent("b");
+        }
+        let sent = world.sent("a");
+        if sent.contains(script::EXTEND.sha) {
+            return;
+        }
+        if sent.contains(SLOTS) {
+            world.receive("a", &World::slots(&[(0, 16_383, "a")]));
+        }
+    }
+    panic!("not renewed on the new primary");
+}
+
 #[test]
 fn a_late_redirect_is_ignored() {
     let mut world = World::halves();
