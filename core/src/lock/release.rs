@@ -25,6 +25,9 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 /// executes the acquire that late, and then only for one lease.
 const PATIENCE: Duration = Duration::from_mins(1);
 
+/// How long the caller of `finish` waits for the nodes at most.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The pause before a release is sent again to a node that answered with an error.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -125,6 +128,18 @@ impl PendingRelease {
             next_owner: None,
             given: NodeSet::EMPTY,
             only_delete: NodeSet::EMPTY,
+        }
+    }
+
+    /// Lets the release mark a job as done on these nodes, until this time.
+    pub(crate) fn mark_done(&mut self, now: Instant, voters: NodeSet, until: Instant) {
+        self.asked = voters;
+        self.unsent = voters;
+        self.next_owner = Some((Owner::DONE, until));
+        if let Some(report_to) = &mut self.report_to {
+            // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away.
+            let latest = self.keys_end.min(until).min(now + MARK_TIMEOUT);
+            report_to.report_by = report_to.report_by.max(latest);
         }
     }
 

@@ -195,6 +195,8 @@ impl Locks {
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
+    /// If too few nodes answer, `Released` waits until the lease ends, but at most for 10 s.
+    ///
     /// The nodes keep this as a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
     ///
     /// # Errors
@@ -575,9 +577,7 @@ impl Locks {
             if let Some(until) = done_until {
                 // nodes that have not granted the lock need the mark as well, because others may lose it
                 let voters = self.cx.group(&release.keys, release.asked).voters;
-                release.asked = voters;
-                release.unsent = voters;
-                release.next_owner = Some((Owner::DONE, until));
+                release.mark_done(self.cx.now, voters, until);
             } else if was_granted && let Some(queue) = queue {
                 return self.hand_over(queue, release);
             }

@@ -299,3 +299,19 @@ fn one_mark_and_a_silent_node_do_not_skip_a_job() {
         );
     }
 }
+
+/// The outage is longer than a release waits, and shorter than the lease.
+#[test]
+fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let running = run_script(&fleet, &marks, &["--every", "1h"], script);
+    marks.wait_for("running");
+    fleet[0].pause();
+    fs::remove_file(marks.path("running")).unwrap();
+    thread::sleep(Duration::from_secs(4));
+    fleet[0].resume();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+}
