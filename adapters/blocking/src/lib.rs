@@ -300,8 +300,8 @@ impl BlockingJob {
             Ok(done) => {
                 let ended = Instant::now();
                 let rest = self.job.rest(ended.saturating_duration_since(began));
-                block_on(guard.guard.finish(rest));
-                if block_on(self.job.is_marked(ended, rest)) {
+                let release = block_on(guard.guard.finish(rest));
+                if block_on(self.job.is_marked(&release, ended, rest)) {
                     JobRun::Done(done)
                 } else {
                     JobRun::DoneUnmarked(done)

@@ -139,7 +139,9 @@ async fn session(
         Some(job) => {
             let rest = job.rest(held);
             let release = guard.finish(rest).await;
-            is_unmarked = !job.is_marked(done, rest).await;
+            for part in &release.parts {
+                is_unmarked |= !job.is_marked(&part.told, done, rest).await;
+            }
             release
         }
         None => guard.release().await,

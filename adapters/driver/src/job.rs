@@ -5,12 +5,12 @@ use core::pin::pin;
 use core::time::Duration;
 use std::time::Instant;
 
-use quorlock_core::event::Holder;
+use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{FencingToken, Owner, Problem, RequestError, Ttl, TtlError};
 
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
-use crate::guard::{Guard, LostFuture};
+use crate::guard::{Guard, LostFuture, Release};
 use crate::request::Request;
 use crate::runtime::within;
 
@@ -179,8 +179,8 @@ impl Job {
             Ok(done) => {
                 let ended = self.now();
                 let rest = self.rest(ended.saturating_duration_since(began));
-                guard.finish(rest).await;
-                Ok(if self.is_marked(ended, rest).await {
+                let release = guard.finish(rest).await;
+                Ok(if self.is_marked(&release, ended, rest).await {
                     JobRun::Done(done)
                 } else {
                     JobRun::DoneUnmarked(done)
@@ -286,12 +286,14 @@ impl Job {
     }
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
-    /// to [`finish`](Guard::finish).
-    pub async fn is_marked(&self, ended: Instant, rest: Duration) -> bool {
-        let is_done = self
-            .status()
-            .await
-            .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
+    /// to [`finish`](Guard::finish), and `release` is its result.
+    pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
+        // a primary also shows a mark that its replicas do not have
+        let is_done = !matches!(release.verdict, Verdict::Unverified { .. })
+            && self
+                .status()
+                .await
+                .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
         // after this time, the mark may be gone again
         is_done || self.now().saturating_duration_since(ended) >= rest
     }

@@ -373,13 +373,16 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
     let released = compare(holder.as_ref(), run.text(8)?);
     let adopts = run.number(9)? == 1;
     let mut refusal = run.refuse_command(2)?;
-    if refusal.is_none() && (released == -1 || adopts && released == 0) {
+    let is_repeated = holder.as_ref() == Some(run.text(1)?) && run.text(5)?.is_empty() && !adopts;
+    if refusal.is_none() && !is_repeated && (released == -1 || adopts && released == 0) {
         refusal = Some((0, run.pttl(lock)?));
     }
     if refusal.is_none() {
         refusal = run.refuse_token(1)?;
     }
-    if refusal.is_none() {
+    if refusal.is_none() && is_repeated {
+        run.redis(&[b"SET", lock, run.text(1)?, b"KEEPTTL"])?;
+    } else if refusal.is_none() {
         let is_shorter = run.pttl(lock)? > run.number(2)?;
         run.take(lock)?;
         if is_shorter {

@@ -20,7 +20,7 @@ use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::slab::{Id, Slab};
 use crate::wire::command::Command;
-use crate::wire::reply::{CommandError, ReleaseReply};
+use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::ServerError;
 
 /// Everything that a lock uses besides its own state.
@@ -195,6 +195,25 @@ impl Context {
             }
         }
         self.on_release_timeout(id);
+    }
+
+    /// A node has executed a handover that included this release.
+    pub(crate) fn on_handover_answer(
+        &mut self,
+        node: NodeId,
+        id: Id,
+        released: ReleaseReply,
+        acquired: AcquireReply,
+    ) {
+        if let AcquireReply::TooFewReplicas { .. } = acquired
+            && let Some(release) = self.releases.get_mut(id)
+            && let Some((Owner::DONE, _)) = release.next_owner
+        {
+            release.on_unreplicated_mark(self.now, node, released);
+            self.settle_release(id);
+        } else {
+            self.on_release_answer(node, id, Ok(released));
+        }
     }
 
     /// Sends the release on its own to a node that has refused a handover.

@@ -227,6 +227,15 @@ impl PendingRelease {
         }
     }
 
+    /// The node has the mark of the job, but too few of its replicas do. It gets the mark again after a pause.
+    pub(crate) fn on_unreplicated_mark(&mut self, now: Instant, node: NodeId, reply: ReleaseReply) {
+        self.pending.remove(node);
+        if reply == ReleaseReply::Released {
+            self.repeated.insert(node);
+        }
+        self.retry(node, now + RETRY);
+    }
+
     /// The release has failed on a node. Returns true if the node must get it again at once, with the text of the script.
     pub(crate) fn on_error(
         &mut self,

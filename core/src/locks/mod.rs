@@ -348,7 +348,8 @@ impl Locks {
             }
             Answer::HandOver(Ok((released, acquired))) => {
                 if let Some(release) = id.release {
-                    self.cx.on_release_answer(node, release, Ok(released));
+                    self.cx
+                        .on_handover_answer(node, release, released, acquired);
                 }
                 return self.handle_answer(now, node, id, Answer::Acquire(Ok(acquired)));
             }

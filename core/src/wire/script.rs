@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "ee4d377255603719b25612c5d3f398fc5211511e",
+    sha: "167e53719cce25c3d3d0098a0ba79371550e0ea7",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

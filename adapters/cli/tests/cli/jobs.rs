@@ -315,3 +315,25 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
     let outcome = running.finish();
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
+
+/// The replica freezes while the job runs. In the second case it comes back after a second.
+#[test]
+fn a_mark_counts_only_if_the_replica_has_it() {
+    let _turn = turn::take();
+    for (comes_back, code) in [(false, 74), (true, 0)] {
+        let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+        replicas[0].follow(&fleet[0]);
+        let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+        let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
+        let running = run_script(&fleet, &marks, &options, script);
+        marks.wait_for("running");
+        replicas[0].pause();
+        fs::remove_file(marks.path("running")).unwrap();
+        if comes_back {
+            thread::sleep(Duration::from_secs(1));
+            replicas[0].resume();
+        }
+        let outcome = running.finish();
+        assert_eq!(outcome.code(), code, "{}", outcome.stderr);
+    }
+}
