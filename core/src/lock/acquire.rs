@@ -50,6 +50,9 @@ const MOST_TOKENS: u32 = 8;
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 const SLOW_NODE: Duration = Duration::from_millis(400);
 
+/// If a node has lacked replicas within this time, the key of another owner there is probably a grant that does not count either.
+const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
+
 /// A lock that a caller has asked for, until it is granted or fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Acquisition {
@@ -459,7 +462,11 @@ impl Acquisition {
             }
             // the node has the key, and gets a release at the end of the round or the lease
             Ok(AcquireReply::TooFewReplicas { got, wanted }) => {
-                (Vote::Failed, Problem::TooFewReplicas { got, wanted })
+                let problem = Problem::TooFewReplicas { got, wanted };
+                self.history_mut()
+                    .unreplicated
+                    .note(node, cx.now, problem.clone());
+                (Vote::Failed, problem)
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
@@ -802,11 +809,26 @@ impl Acquisition {
             // the nodes that have not refused may still have the lock, and they are a quorum
             reason = AcquireFailure::Unreachable;
         }
+        let mut problems = self.problems(cx, round);
+        let recent = || {
+            self.history()
+                .unreplicated
+                .iter()
+                .filter(|it| cx.now < it.at + REPLICA_OUTAGE)
+        };
+        if is_contended
+            && !round
+                .group
+                .suffices_without(recent().map(|it| it.node).collect())
+        {
+            reason = AcquireFailure::Unreachable;
+            problems = recent().map(|it| (it.node, it.problem.clone())).collect();
+        }
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,
             reason,
-            problems: self.problems(cx, round),
+            problems,
         }));
         Next::Failed
     }

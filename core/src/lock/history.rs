@@ -13,6 +13,8 @@ pub(crate) struct History {
     /// The last lost round.
     pub(super) last_round: Option<Round>,
     pub(super) refusals: Refusals,
+    /// The last grant of each node that too few replicas got.
+    pub(super) unreplicated: Refusals,
     pub(super) former_owner: FormerOwner,
     /// The highest counter that a node may have for the key, as far as this lock knows.
     pub(super) highest_counter: Option<u64>,
@@ -27,6 +29,7 @@ impl History {
         contention: Contention::NONE,
         last_round: None,
         refusals: Refusals::NONE,
+        unreplicated: Refusals::NONE,
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         tokens_too_low: 0,

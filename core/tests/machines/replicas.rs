@@ -459,3 +459,26 @@ fn a_message_does_not_overtake_a_refused_handover() {
     wire.to(at(50));
     assert!(wire.sent().contains(script::ACQUIRE.sha));
 }
+
+/// Two clients wait while the replica is down. Each sees the key of the other, whose grant does not count either.
+#[test]
+fn missing_replicas_are_not_reported_as_another_holder() {
+    // after a while, the other owner may really hold the lock
+    for (deadline, is_unreachable) in [(500, true), (5_000, false)] {
+        let mut world = World::new(1);
+        world.acquire(Wait::Until(at(deadline)));
+        let mut said = Said::TooFewReplicas { got: 0, wanted: 1 };
+        while world.now < at(deadline) {
+            while let Some(command) = world.next_command() {
+                world.answer(0, &command, core::mem::replace(&mut said, held(TTL)));
+            }
+            world.run_to(deadline);
+        }
+        let failed = failure(world.event());
+        assert_eq!(failed.reason == AcquireFailure::Unreachable, is_unreachable);
+        assert_eq!(
+            matches!(failed.problems[..], [(_, Problem::TooFewReplicas { .. })]),
+            is_unreachable
+        );
+    }
+}
