@@ -64,8 +64,8 @@ impl Client {
     /// Returns who holds the lock `key`, without acquiring it. The answer may be out of date when it arrives: to act on it,
     /// acquire the lock.
     ///
-    /// This asks all connected nodes that vote on the key, also those in quarantine. A client that was just built waits up to
-    /// 500 ms for its connections; [`ready`](Self::ready) can wait longer. A node that does not answer can delay this by 5 s
+    /// This asks all connected nodes that vote on the key, also those in quarantine. In the first 500 ms of a client, it waits
+    /// for the connections that it needs; [`ready`](Self::ready) can wait longer. A node that does not answer can delay this by 5 s
     /// ([`Timing::round_timeout`](quorlock_core::Timing::round_timeout)).
     ///
     /// ```no_run

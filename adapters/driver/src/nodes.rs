@@ -186,7 +186,8 @@ impl fmt::Display for NotReady {
     }
 }
 
-/// Waits for the first connections of a new client, until the client is half a second old. Returns false if it is older.
+/// Waits for the first connections of a new client, but only until the client is half a second old. Returns whether it was that
+/// young at the call.
 pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
     const YOUNG: Duration = Duration::from_millis(500);
     let left = Instant::since_origin(YOUNG).duration_since(state.now());
@@ -195,7 +196,8 @@ pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
     }
     let is_connecting = || {
         let connects = |node: &NodeStatus| node.problem == Some(Problem::Connecting);
-        NodeStatus::of_all(state).iter().any(connects)
+        let knows_all_slots = state.lock().core.knows_all_slots();
+        !knows_all_slots || NodeStatus::of_all(state).iter().any(connects)
     };
     let mut watch = NodeWatch::new(Arc::clone(state));
     let connected = async {

@@ -535,7 +535,7 @@ impl Acquisition {
             Decision::Pending => Next::Stay,
             Decision::Lost => {
                 let round = *round;
-                if self.needs_more_answers(&round) {
+                if self.needs_more_answers(cx, &round) {
                     return Next::Stay;
                 }
                 self.lose_round(cx, round)
@@ -547,8 +547,18 @@ impl Acquisition {
         }
     }
 
-    /// Whether a lost round stays open, because the client can't tell yet why it is lost.
-    fn needs_more_answers(&self, round: &Round) -> bool {
+    /// Whether a lost round stays open, because further answers may change its result.
+    fn needs_more_answers(&self, cx: &Context, round: &Round) -> bool {
+        if round.asked.is_empty() && cx.topology.voters(self.request.keys.first()).is_none() {
+            // a seed in quarantine does not vote, but it will name the primary of the slot
+            let is_quarantined = |node| {
+                matches!(
+                    cx.nodes.problem(node, cx.now),
+                    Some(Problem::Quarantined(_))
+                )
+            };
+            return round.group.voters.iter().any(is_quarantined);
+        }
         // the open answers show whether the lock was adopted before, or only too few nodes can be reached
         self.request.adopts.is_some()
             && round.granted.is_empty()
@@ -943,6 +953,10 @@ impl Acquisition {
             State::Acquiring(round) if !round.redirects.any() && round.group != group => {
                 let to = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
                 self.ask(cx, to, false);
+                return self.decide(cx);
+            }
+            // the round has waited for the map of slots
+            State::Acquiring(round) if round.decision() == Decision::Lost => {
                 return self.decide(cx);
             }
             State::BackingOff(plan) if plan.no_quorum => {

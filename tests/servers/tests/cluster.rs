@@ -16,7 +16,8 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_driver::{
-    Backoff, Builder, Client, Guard, Problem, Replication, RestartCheck, Timing, Verdict,
+    Backoff, Builder, Client, Guard, Holder, Problem, Replication, RestartCheck, Timing, Ttl,
+    Verdict,
 };
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::MAX_TTL;
@@ -425,4 +426,30 @@ fn held(client: &Client) -> Guard {
 
 fn acquired(client: &Client) -> Guard {
     smol::block_on(client.lock(KEY).acquire()).unwrap()
+}
+
+#[test]
+fn a_new_client_with_one_seed_inspects_keys_of_all_primaries() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    for number in 0..20 {
+        let found =
+            smol::block_on(client_of(&cluster[..1]).inspect(format!("key-{number}"))).unwrap();
+        assert_eq!(found.holder, Holder::Free, "{found:?}");
+    }
+}
+
+#[test]
+fn a_single_try_does_not_need_the_vote_of_its_seed() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let through = |seed: &Server| {
+        let builder = quorlock_smol::builder().max_ttl(Ttl::from_millis(3_000));
+        built(builder.cluster([seed.url()]).unwrap())
+    };
+    smol::block_on(through(&cluster[0]).ready(PATIENCE)).unwrap();
+    // the uptime of a server has whole seconds, so the next client may count one second less
+    thread::sleep(Duration::from_secs(1));
+    cluster[PRIMARIES].restart();
+    let _guard = smol::block_on(through(&cluster[PRIMARIES]).lock("key").try_acquire()).unwrap();
 }
