@@ -33,7 +33,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
         for group in groups {
             let mut observer = Observer::start(&args.ask, &group).await?;
             let pattern = Bytes::copy_from_slice(args.pattern.as_bytes());
-            let answers = observer.ask_all(move |node| locks_of(node, pattern.clone()));
+            let is_cluster = observer.client.is_cluster();
+            let answers = observer.ask_all(move |node| locks_of(node, pattern.clone(), is_cluster));
             // several nodes have the same lock
             let (mut keys, mut unread) = (BTreeSet::new(), Vec::new());
             for (node, answer) in answers.await {
@@ -44,11 +45,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             }
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
-            let quorum = if client.is_cluster() {
-                1
-            } else {
-                client.votes_needed()
-            };
+            let quorum = if is_cluster { 1 } else { client.votes_needed() };
             if !client.knows_all_slots() {
                 unread.push("some hash slots of the cluster have no primary".to_owned());
             }
@@ -86,7 +83,11 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
 }
 
 /// The keys of a node that have an owner as their value.
-async fn locks_of(mut node: AdminConnection, pattern: Bytes) -> io::Result<Vec<Bytes>> {
+async fn locks_of(
+    mut node: AdminConnection,
+    pattern: Bytes,
+    is_cluster: bool,
+) -> io::Result<Vec<Bytes>> {
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
     loop {
@@ -96,9 +97,18 @@ async fn locks_of(mut node: AdminConnection, pattern: Bytes) -> io::Result<Vec<B
         let length = Owner::LEN.to_string();
         let value = |key: &Bytes| {
             let words: [&[u8]; 4] = [b"GETRANGE", key, b"0", length.as_bytes()];
-            words.map(Bytes::copy_from_slice)
+            // a node that imports a slot shows its keys only after `ASKING`
+            let asking = is_cluster.then(|| vec![Bytes::from_static(b"ASKING")]);
+            asking
+                .into_iter()
+                .chain([words.map(Bytes::copy_from_slice).into()])
         };
-        let are_locks = node.call_all(keys.iter().map(value), is_owner).await?;
+        let commands: Vec<_> = keys.iter().flat_map(value).collect();
+        let (replies, asking) = (
+            node.call_all(commands, is_owner).await?,
+            usize::from(is_cluster),
+        );
+        let are_locks = replies.into_iter().skip(asking).step_by(1 + asking);
         for (key, is_lock) in keys.into_iter().zip(are_locks) {
             found.extend(is_lock?.then_some(key));
         }

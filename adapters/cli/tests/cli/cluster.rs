@@ -1,5 +1,6 @@
 //! Locks on a Redis Cluster.
 
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, home_of, slot_of};
 use quorlock_tests::turn;
 
@@ -97,4 +98,21 @@ fn what_a_cluster_cannot_do_is_refused() {
         assert_eq!(told.code(), 64, "{}", told.stderr);
         assert!(told.stderr.contains(words), "{}", told.stderr);
     }
+}
+
+#[test]
+fn list_finds_a_key_whose_slot_is_moving() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let seeds = [cluster[0].url()];
+    let job = ["--cluster", "--every", "1h", "job", "true"];
+    assert_eq!(outcome(quorlock_on("run", &seeds, &job)).code(), 0);
+    let slot = slot_of(&cluster[0], "job");
+    let (from, to) = (home_of(slot), (home_of(slot) + 1) % PRIMARIES);
+    cluster.move_slot(slot, [from, to], || {
+        let port = cluster[to].port().to_string();
+        Connection::to(&cluster[from]).order(&["MIGRATE", "127.0.0.1", &port, "job", "0", "5000"]);
+        let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
+        assert!(list.stdout.contains("`job`: done"), "{}", list.stdout);
+    });
 }
