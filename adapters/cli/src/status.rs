@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use quorlock_tokio::{CommandError, Holder, LockStatus, NodeStatus, Owner, StoredLock};
+use quorlock_tokio::{CommandError, Holder, LockStatus, NodeStatus, Owner, Problem, StoredLock};
 use serde::Serialize;
 
 use crate::args::AskArgs;
@@ -89,8 +89,17 @@ pub(crate) fn status(
                 is_kept = has_kept(&former, &status.holder);
                 for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
                     complain(format!(
-                        "{name} may still have the key: unlock again when it answers"
+                        "{name} may still have the key: check it later with `quorlock status`"
                     ));
+                }
+            }
+            for (name, stored) in &status.nodes {
+                if let Err(CommandError::Refused(error)) = stored
+                    && !error.message().starts_with("WRONGTYPE")
+                    && let Some(node) = nodes.iter_mut().find(|node| node.name == *name)
+                {
+                    // the node would refuse an acquire in the same way; a key of another type is no fault of the node
+                    node.problem.get_or_insert(Problem::Server(error.clone()));
                 }
             }
             if client.is_cluster() {

@@ -177,3 +177,20 @@ fn what_can_not_be_is_a_usage_error() {
         assert!(told.stderr.contains(word), "{}", told.stderr);
     }
 }
+
+#[test]
+fn a_node_that_refuses_the_key_does_not_vote_for_it() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "resetkeys", "~quorlock:*"]);
+    for subcommand in ["status", "unlock"] {
+        let asked = outcome(quorlock_on(subcommand, &fleet.urls(), &["key"]));
+        assert_eq!(asked.code(), 69, "{}", asked.stdout);
+        assert!(
+            asked.stdout.contains("0 of 1 nodes vote"),
+            "{}",
+            asked.stdout
+        );
+        assert!(!asked.stderr.contains("delete it"), "{}", asked.stderr);
+    }
+}
