@@ -31,7 +31,7 @@ use crate::wire::server_error::ServerError;
 /// script reads the clock itself. If the clock has jumped, held locks may have expired early.
 const CLOCK_AGE: Duration = Duration::from_millis(1);
 
-/// A node is late if it is still silent this long after the other nodes have decided a round.
+/// A split vote does not wait for a node that is still silent this long after the other nodes have decided a round.
 const LONG_SILENCE: Duration = Duration::from_millis(30);
 
 /// The state of a node's connection.
