@@ -2,13 +2,13 @@
 
 use core::fmt;
 use core::future::{Future, poll_fn};
-use core::mem;
 use core::net::SocketAddr;
 use core::pin::Pin;
-use core::task::Poll;
+use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use quorlock_core::Endpoint;
 
@@ -62,8 +62,7 @@ impl fmt::Display for Address {
 /// The time between two attempts to connect, as RFC 8305 recommends.
 const APART: Duration = Duration::from_millis(250);
 
-/// One of several ways to the same result. It starts when it is first polled.
-pub(crate) type Attempt<'a, T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
+type Attempt<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'a>>;
 
 /// Connects to the address of a node that answers first. The caller sets the time limit.
 pub(crate) async fn connect(
@@ -75,18 +74,15 @@ pub(crate) async fn connect(
         Address::Unix(path) => return runtime.connect_unix(path).await,
     };
     let addresses = runtime.resolve(host, port).await?;
-    let attempts = alternate(addresses).into_iter().map(|address| {
-        let attempt: Attempt<'_, _, _> = Box::pin(async move {
-            runtime
-                .connect_tcp(address)
-                .await
-                .map_err(|error| (address, error))
-        });
-        attempt
-    });
-    let stream = race(runtime, APART, attempts.collect())
-        .await
-        .map_err(unreachable)?;
+    let mut race = Race {
+        runtime,
+        waiting: alternate(addresses).into_iter(),
+        running: Vec::new(),
+        next_at: runtime.now(),
+        alarm: Alarm::default(),
+        errors: Vec::new(),
+    };
+    let stream = poll_fn(|cx| race.poll(cx)).await?;
     match tls {
         Some(tls) => tls.secure(runtime, stream, host).await,
         None => Ok(stream),
@@ -107,58 +103,63 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     order
 }
 
-/// Returns the first attempt that succeeds, or all errors. The next attempt starts after `apart`, or as soon as one fails.
-pub(crate) async fn race<T, E>(
-    runtime: &dyn Runtime,
-    apart: Duration,
-    attempts: Vec<Attempt<'_, T, E>>,
-) -> Result<T, Vec<E>> {
-    let mut waiting = attempts.into_iter();
-    let (mut running, mut errors) = (Vec::<Attempt<'_, T, E>>::new(), Vec::new());
-    let (mut alarm, mut next_at) = (Alarm::default(), runtime.now());
-    let won = poll_fn(|cx| {
+/// Attempts to connect. The first one that succeeds wins.
+struct Race<'a> {
+    runtime: &'a dyn Runtime,
+    waiting: std::vec::IntoIter<SocketAddr>,
+    running: Vec<(SocketAddr, Attempt<'a>)>,
+    /// The time of the next attempt, unless one fails before.
+    next_at: Instant,
+    alarm: Alarm,
+    errors: Vec<(SocketAddr, io::Error)>,
+}
+
+impl Race<'_> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Box<dyn Stream>>> {
         loop {
-            let failed = errors.len();
-            for mut attempt in mem::take(&mut running) {
+            let failed = self.errors.len();
+            let mut running = Vec::new();
+            for (address, mut attempt) in self.running.drain(..) {
                 match attempt.as_mut().poll(cx) {
-                    Poll::Ready(Ok(won)) => return Poll::Ready(Some(won)),
-                    Poll::Ready(Err(error)) => errors.push(error),
-                    Poll::Pending => running.push(attempt),
+                    Poll::Ready(Ok(stream)) => return Poll::Ready(Ok(stream)),
+                    Poll::Ready(Err(error)) => self.errors.push((address, error)),
+                    Poll::Pending => running.push((address, attempt)),
                 }
             }
-            if waiting.len() == 0 {
-                return if running.is_empty() {
-                    Poll::Ready(None)
+            self.running = running;
+            if self.waiting.len() == 0 {
+                return if self.running.is_empty() {
+                    Poll::Ready(Err(self.error()))
                 } else {
                     Poll::Pending
                 };
             }
-            let at_once = running.is_empty() || errors.len() > failed;
-            if !at_once && alarm.poll(cx, runtime, next_at).is_pending() {
+            let at_once = self.running.is_empty() || self.errors.len() > failed;
+            if !at_once && self.alarm.poll(cx, self.runtime, self.next_at).is_pending() {
                 return Poll::Pending;
             }
-            running.extend(waiting.next());
-            next_at = runtime.now() + apart;
+            if let Some(address) = self.waiting.next() {
+                let attempt = self.runtime.connect_tcp(address);
+                self.running.push((address, attempt));
+                self.next_at = self.runtime.now() + APART;
+            }
         }
-    });
-    won.await.ok_or(errors)
-}
+    }
 
-/// Why no address could be reached.
-fn unreachable(mut errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
-    if errors.len() == 1
-        && let Some((_, error)) = errors.pop()
-    {
-        return error;
+    /// Why no address could be reached.
+    fn error(&mut self) -> io::Error {
+        if self.errors.len() == 1
+            && let Some((_, error)) = self.errors.pop()
+        {
+            return error;
+        }
+        let errors = self.errors.iter();
+        let errors: Vec<_> = errors.map(|(at, error)| format!("{at}: {error}")).collect();
+        if errors.is_empty() {
+            return io::Error::other("the host has no address");
+        }
+        io::Error::other(errors.join("; "))
     }
-    if errors.is_empty() {
-        return io::Error::other("the host has no address");
-    }
-    let errors: Vec<_> = errors
-        .iter()
-        .map(|(at, error)| format!("{at}: {error}"))
-        .collect();
-    io::Error::other(errors.join("; "))
 }
 
 #[cfg(test)]

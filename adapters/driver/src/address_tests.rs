@@ -5,11 +5,9 @@
 )]
 
 use core::future;
-use core::task::Context;
 use core::task::Waker;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
 
 use super::*;
 use crate::runtime::{Task, Timer};

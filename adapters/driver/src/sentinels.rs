@@ -11,15 +11,13 @@ use bytes::{Buf, BytesMut};
 use quorlock_core::sentinel::{Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, Attempt, connect, race};
+use crate::address::{Address, connect};
 use crate::runtime::{Runtime, Stream, within};
 use crate::tls::Tls;
 
-/// How long a sentinel may take to answer.
+/// How long a sentinel may take to answer before the next one is asked. With four silent sentinels, a fifth one is still
+/// asked before the attempt to connect times out.
 const PATIENCE: Duration = Duration::from_millis(800);
-
-/// If a sentinel has not answered after this time, the next one is asked as well.
-const APART: Duration = Duration::from_millis(150);
 
 /// If no sentinel has answered, they are asked again after this time.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -69,35 +67,25 @@ pub(crate) struct SentinelConnection {
 }
 
 impl Sentinels {
-    /// Asks the sentinels one after the other, and watches the first one that answers. Ignores sentinels that name `unreachable`.
+    /// Asks the sentinels one after the other, and watches the first one that answers.
     ///
     /// # Errors
     /// No sentinel knows the primary. The error is that of the last one.
-    pub(crate) async fn find(
-        &self,
-        runtime: &dyn Runtime,
-        unreachable: Option<&Address>,
-    ) -> io::Result<SentinelConnection> {
-        let mut attempts = Vec::<Attempt<'_, _, _>>::new();
+    pub(crate) async fn find(&self, runtime: &dyn Runtime) -> io::Result<SentinelConnection> {
+        let mut last = io::Error::other("no sentinel is given");
         for address in &self.sentinels {
-            attempts.push(Box::pin(async move {
-                match within(runtime, PATIENCE, self.ask(runtime, address)).await {
-                    Ok(watch) if unreachable != Some(&watch.primary()) => Ok(watch),
-                    Ok(_) => Err(format!("sentinel {address} knows no other primary")),
-                    Err(error) => Err(format!("sentinel {address}: {error}")),
-                }
-            }));
+            match within(runtime, PATIENCE, self.ask(runtime, address)).await {
+                Ok(watch) => return Ok(watch),
+                Err(error) => last = io::Error::other(format!("sentinel {address}: {error}")),
+            }
         }
-        let found = race(runtime, APART, attempts).await;
-        found.map_err(|errors| {
-            io::Error::other(errors.last().map_or("no sentinel is given", String::as_str))
-        })
+        Err(last)
     }
 
     /// Asks the sentinels again and again until one answers.
     async fn find_at_last(&self, runtime: &dyn Runtime) -> SentinelConnection {
         loop {
-            if let Ok(watch) = self.find(runtime, None).await {
+            if let Ok(watch) = self.find(runtime).await {
                 return watch;
             }
             runtime.timer(runtime.now() + PAUSE).await;

@@ -61,19 +61,12 @@ impl Target {
         match self {
             Self::Fixed(address) => Ok((connect(runtime, address).await?, None)),
             Self::Watched(sentinels) => {
-                let watch = sentinels.find(runtime, None).await?;
+                let watch = sentinels.find(runtime).await?;
                 let primary = watch.primary();
-                let error = match connect(runtime, &primary).await {
-                    Ok(stream) => return Ok((stream, Some(watch))),
-                    Err(error) => error,
-                };
-                // that sentinel may have missed a failover
-                if let Ok(watch) = sentinels.find(runtime, Some(&primary)).await
-                    && let Ok(stream) = connect(runtime, &watch.primary()).await
-                {
-                    return Ok((stream, Some(watch)));
+                match connect(runtime, &primary).await {
+                    Ok(stream) => Ok((stream, Some(watch))),
+                    Err(error) => Err(io::Error::other(format!("primary {primary}: {error}"))),
                 }
-                Err(io::Error::other(format!("primary {primary}: {error}")))
             }
         }
     }

@@ -47,23 +47,3 @@ fn a_sentinel_that_wants_a_password_says_so() {
         assert!(refused.stderr.contains(words), "{}", refused.stderr);
     }
 }
-
-#[test]
-fn frozen_and_stale_sentinels_do_not_hide_the_primary() {
-    let _turn = turn::take();
-    let primary = Server::start(&Options::new());
-    let [frozen, stale, good] = [primary.port(), 1, primary.port()].map(|port| {
-        let line = format!("sentinel monitor orders 127.0.0.1 {port} 1");
-        Server::start_young(&Options::new().into_sentinel().with_line(line))
-    });
-    frozen.pause();
-    let codes = [&frozen, &stale].map(|first| {
-        let url = format!(
-            "redis+sentinel://{}/orders?sentinel={}",
-            first.address(),
-            good.address()
-        );
-        outcome(quorlock_on("list", &[url], &[])).code()
-    });
-    assert_eq!(codes, [0, 0]);
-}
