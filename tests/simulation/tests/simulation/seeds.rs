@@ -74,7 +74,14 @@ fn i18_queues_of_waiters_change_nothing_but_the_order() {
         ("nodes that lost keys", sum.amnesia),
     ];
     assert_seen(&seen, 1);
-    assert_eq!(sum.handed_over, 0, "past the queues");
+    // If nodes lose a key, a waiter that has won keeps its votes by handovers. So this check needs runs without faults.
+    let calm = sweep(seeds(500_000, SEEDS / 2), |seed| {
+        let mut plan = Profile::Fair.plan(seed);
+        plan.faults.clear();
+        plan
+    });
+    assert_seen(&[("refused behind a waiter", calm.behind)], 1);
+    assert_eq!(calm.handed_over, 0, "past the queues");
 }
 
 #[test]
