@@ -88,7 +88,7 @@ impl Guard {
     /// Releases the lock, but keeps all clients from acquiring it for `span`, because its job is done.
     /// [`Client::job`](crate::Client::job) calls this for you. A lock that is lost, or has several keys, is only released.
     ///
-    /// If too few nodes answer, this waits until the lease ends, but at most for 10 s.
+    /// If too few nodes answer, this waits until the lease or the mark ends, but at most for 10 s.
     pub async fn finish(mut self, span: Duration) -> Release {
         let client = &self.handle.state;
         client.with_core(|shared, now, _| shared.core.finish(now, self.lock, span).ok());

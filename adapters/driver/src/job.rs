@@ -289,11 +289,13 @@ impl Job {
     /// to [`finish`](Guard::finish), and `release` is its result.
     pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
         // a primary also shows a mark that its replicas do not have
-        let is_done = !matches!(release.verdict, Verdict::Unverified { .. })
-            && self
-                .status()
-                .await
-                .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
+        if matches!(release.verdict, Verdict::Unverified { .. }) {
+            return false;
+        }
+        let is_done = self
+            .status()
+            .await
+            .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
         // after this time, the mark may be gone again
         is_done || self.now().saturating_duration_since(ended) >= rest
     }

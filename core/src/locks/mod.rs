@@ -195,7 +195,7 @@ impl Locks {
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
-    /// If too few nodes answer, `Released` waits until the lease ends, but at most for 10 s.
+    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s.
     ///
     /// The nodes keep this as a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
     ///

@@ -19,7 +19,7 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     let fleet = Fleet::start(1);
     let marks = Marks::new();
     let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let running = run_script(&fleet, &marks, &["--every", "1h"], script);
+    let running = run_script(&fleet, &marks, &["--every", "10s"], script);
     marks.wait_for("running");
     fleet[0].pause();
     fs::remove_file(marks.path("running")).unwrap();
