@@ -101,7 +101,8 @@ impl Client {
 
     /// Takes a lock away from its holder, for example because the holder is dead. Also removes the mark of a
     /// [`job`](Self::job) that is done. A holder that is alive notices this at its next renewal, and may act until then.
-    /// Returns who has the lock afterwards. A node without an answer in [`LockStatus::nodes`] may keep its key.
+    /// Returns the state of the lock afterwards. If a node has not answered, it may still have the key;
+    /// [`LockStatus::nodes`] shows an error for that node.
     ///
     /// # Errors
     /// The key is not valid for a lock, or the client is closed.

@@ -197,7 +197,7 @@ impl Locks {
     ///
     /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s.
     ///
-    /// The nodes keep this as a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
+    /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
     ///
     /// # Errors
     /// The lock was not acquired, or it was released or cancelled.
