@@ -95,20 +95,19 @@ async fn locks_of(
         let (next, keys) = node.call(&scan, page).await??;
         // reads one byte more than an owner has, to notice longer values
         let length = Owner::LEN.to_string();
-        let value = |key: &Bytes| {
-            let words: [&[u8]; 4] = [b"GETRANGE", key, b"0", length.as_bytes()];
-            // a node that imports a slot shows its keys only after `ASKING`
-            let asking = is_cluster.then(|| vec![Bytes::from_static(b"ASKING")]);
-            asking
-                .into_iter()
-                .chain([words.map(Bytes::copy_from_slice).into()])
-        };
-        let commands: Vec<_> = keys.iter().flat_map(value).collect();
-        let (replies, asking) = (
-            node.call_all(commands, is_owner).await?,
-            usize::from(is_cluster),
-        );
-        let are_locks = replies.into_iter().skip(asking).step_by(1 + asking);
+        let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+        for key in &keys {
+            if is_cluster {
+                // a node that imports a slot shows its keys only after `ASKING`
+                commands.push(vec![b"ASKING"]);
+            }
+            commands.push(vec![b"GETRANGE", key, b"0", length.as_bytes()]);
+        }
+        let mut are_locks = node.call_all(commands, is_owner).await?;
+        if is_cluster {
+            // drops the replies to `ASKING`
+            are_locks = are_locks.into_iter().skip(1).step_by(2).collect();
+        }
         for (key, is_lock) in keys.into_iter().zip(are_locks) {
             found.extend(is_lock?.then_some(key));
         }

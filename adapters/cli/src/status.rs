@@ -93,15 +93,7 @@ pub(crate) fn status(
                     ));
                 }
             }
-            for (name, stored) in &status.nodes {
-                if let Err(CommandError::Refused(error)) = stored
-                    && !error.message().starts_with("WRONGTYPE")
-                    && let Some(node) = nodes.iter_mut().find(|node| node.name == *name)
-                {
-                    // the node would refuse an acquire in the same way; a key of another type is no fault of the node
-                    node.problem.get_or_insert(Problem::Server(error.clone()));
-                }
-            }
+            note_refusals(&mut nodes, &status);
             if client.is_cluster() {
                 // shows only the primary that has the key
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
@@ -124,6 +116,19 @@ pub(crate) fn status(
         }
         Ok((lines, exit))
     })
+}
+
+/// A node that refuses to read the key would also refuse to lock it, so it does not vote. A key of another type is no fault of the
+/// node.
+fn note_refusals(nodes: &mut [NodeStatus], status: &LockStatus) {
+    for (name, stored) in &status.nodes {
+        if let Err(CommandError::Refused(error)) = stored
+            && !error.message().starts_with("WRONGTYPE")
+            && let Some(node) = nodes.iter_mut().find(|node| node.name == *name)
+        {
+            node.problem.get_or_insert(Problem::Server(error.clone()));
+        }
+    }
 }
 
 /// Whether the former holder may still have the lock after `unlock`.
