@@ -805,35 +805,14 @@ impl Acquisition {
         }
     }
 
-    pub(super) fn fail(
-        &mut self,
-        cx: &mut Context,
-        round: &Round,
-        mut reason: AcquireFailure,
-    ) -> Next {
-        let is_contended = matches!(reason, AcquireFailure::Contended { .. });
-        if is_contended
-            && self.request.adopts.is_some()
-            && round.group.suffices_without(round.refused)
+    pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
+        let (reason, problems) = if let AcquireFailure::Contended { .. } = reason
+            && let Some(problems) = self.outage(cx, round)
         {
-            // the nodes that have not refused may still have the lock, and they are a quorum
-            reason = AcquireFailure::Unreachable;
-        }
-        let mut problems = self.problems(cx, round);
-        let recent = || {
-            self.history()
-                .unreplicated
-                .iter()
-                .filter(|it| cx.now < it.at + REPLICA_OUTAGE)
+            (AcquireFailure::Unreachable, problems)
+        } else {
+            (reason, self.problems(cx, round))
         };
-        if is_contended
-            && !round
-                .group
-                .suffices_without(recent().map(|it| it.node).collect())
-        {
-            reason = AcquireFailure::Unreachable;
-            problems = recent().map(|it| (it.node, it.problem.clone())).collect();
-        }
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -841,6 +820,21 @@ impl Acquisition {
             problems,
         }));
         Next::Failed
+    }
+
+    /// A round may look contended although an outage made it fail. Then this returns the problems of the nodes.
+    fn outage(&self, cx: &Context, round: &Round) -> Option<Vec<(NodeId, Problem)>> {
+        let unreplicated = self.history().unreplicated.iter();
+        let recent = unreplicated.filter(|it| cx.now < it.at + REPLICA_OUTAGE);
+        let problems: Vec<_> = recent.map(|it| (it.node, it.problem.clone())).collect();
+        let without_replicas = problems.iter().map(|(node, _)| *node).collect();
+        if !round.group.suffices_without(without_replicas) {
+            return Some(problems);
+        }
+        // the nodes that have not refused may still have the detached lock, and they are a quorum
+        let may_adopt =
+            self.request.adopts.is_some() && round.group.suffices_without(round.refused);
+        may_adopt.then(|| self.problems(cx, round))
     }
 
     /// Why a round has not won.
