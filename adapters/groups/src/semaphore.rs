@@ -257,7 +257,7 @@ impl<'a> Tries<'a> {
         let idle = self
             .waiting
             .iter()
-            .position(|(_, it)| !busy.contains(&nodes_of(it)));
+            .position(|(_, it)| busy.is_empty() || !busy.contains(&nodes_of(it)));
         if let Some(permit) = idle.and_then(|place| self.waiting.remove(place)) {
             self.open
                 .push((permit, Box::pin(permit.1.clone().try_acquire())));
