@@ -25,12 +25,13 @@ fn client(fleet: &Fleet) -> Client {
     builder.nodes(fleet.urls()).unwrap().build().unwrap()
 }
 
-/// A client whose last node is 20 ms away in each direction. So that node connects after the others.
-fn client_with_a_far_node(fleet: &Fleet) -> (Client, Proxy) {
-    let proxy = Proxy::start(fleet[2].address());
-    proxy.switch_both(Link::Delay(Duration::from_millis(20)));
+/// A client whose last node is `millis` ms away in each direction. So that node connects after the others.
+fn client_with_a_far_node(fleet: &Fleet, millis: u64) -> (Client, Proxy) {
+    let last = fleet.len() - 1;
+    let proxy = Proxy::start(fleet[last].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(millis)));
     let mut urls = fleet.urls();
-    urls[2] = format!("redis://{}", proxy.address());
+    urls[last] = format!("redis://{}", proxy.address());
     let builder = deployed(quorlock_tokio::builder());
     (builder.nodes(urls).unwrap().build().unwrap(), proxy)
 }
@@ -175,7 +176,7 @@ fn an_adoption_reaches_a_node_that_connects_late() {
     let fleet = Fleet::start(3);
     let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
     wait_for_all_nodes(&fleet, &holder);
-    let (worker, _proxy) = client_with_a_far_node(&fleet);
+    let (worker, _proxy) = client_with_a_far_node(&fleet, 20);
     let adopted = block_on(worker.adopt(&holder.detach().unwrap())).unwrap();
     wait_for_all_nodes(&fleet, &adopted);
 }
@@ -208,7 +209,7 @@ fn a_new_client_inspects_and_unlocks_on_all_nodes() {
     wait_for_all_nodes(&fleet, &holder);
     let found = block_on(client(&fleet).inspect("job")).unwrap();
     assert!(matches!(found.holder, Holder::Held { .. }), "{found:?}");
-    let (operator, _proxy) = client_with_a_far_node(&fleet);
+    let (operator, _proxy) = client_with_a_far_node(&fleet, 20);
     assert_eq!(
         block_on(operator.unlock("job")).unwrap().holder,
         Holder::Free
@@ -463,11 +464,8 @@ fn the_error_of_a_semaphore_has_the_whole_time_of_waiting() {
 #[test]
 fn a_waiter_far_from_its_nodes_tries_one_permit_at_a_time() {
     let fleet = Fleet::start(1);
-    let proxy = Proxy::start(fleet[0].address());
-    proxy.switch_both(Link::Delay(Duration::from_millis(80)));
-    let builder =
-        deployed(quorlock_tokio::builder()).nodes([format!("redis://{}", proxy.address())]);
-    let gpus = Semaphore::new(&builder.unwrap().build().unwrap(), "gpu", 16);
+    let (client, _proxy) = client_with_a_far_node(&fleet, 80);
+    let gpus = Semaphore::new(&client, "gpu", 16);
     let _permit = block_on(gpus.acquire()).unwrap();
     // one try, and the one or two permits that it has waited for
     let taken = calls(&fleet[0], "set");

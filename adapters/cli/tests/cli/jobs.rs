@@ -7,29 +7,35 @@ use std::time::Instant;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
-use crate::support::{Marks, assert_empty, outcome, quorlock_on, run_on, run_script};
+use crate::support::{Marks, Running, assert_empty, outcome, quorlock_on, run_on, run_script};
 
-/// The server is gone when the job ends.
+/// Starts a job, freezes `server`, and then lets the job end.
+fn end_job_without(server: &Server, fleet: &Fleet, marks: &Marks, options: &[&str]) -> Running {
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let running = run_script(fleet, marks, options, script);
+    marks.wait_for("running");
+    server.pause();
+    fs::remove_file(marks.path("running")).unwrap();
+    running
+}
+
+/// The server is gone when the job ends. The short mark ends while the host still waits for the server.
 #[test]
 fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     let _turn = turn::take();
-    let fleet = Fleet::start(1);
-    let marks = Marks::new();
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let running = run_script(&fleet, &marks, &["--every", "10s"], script);
-    marks.wait_for("running");
-    fleet[0].pause();
-    fs::remove_file(marks.path("running")).unwrap();
-    let outcome = running.finish();
-    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
-    assert!(
-        outcome.stderr.contains("may do it again"),
-        "{}",
-        outcome.stderr
-    );
+    for interval in ["1h", "10s"] {
+        let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let outcome = end_job_without(&fleet[0], &fleet, &marks, &["--every", interval]).finish();
+        assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+        assert!(
+            outcome.stderr.contains("may do it again"),
+            "{}",
+            outcome.stderr
+        );
+    }
 }
 
 /// Such a mark can be gone before `quorlock` looks for it.
@@ -305,11 +311,7 @@ fn one_mark_and_a_silent_node_do_not_skip_a_job() {
 fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let running = run_script(&fleet, &marks, &["--every", "1h"], script);
-    marks.wait_for("running");
-    fleet[0].pause();
-    fs::remove_file(marks.path("running")).unwrap();
+    let running = end_job_without(&fleet[0], &fleet, &marks, &["--every", "1h"]);
     thread::sleep(Duration::from_secs(4));
     fleet[0].resume();
     let outcome = running.finish();
@@ -323,12 +325,8 @@ fn a_mark_counts_only_if_the_replica_has_it() {
     for (comes_back, code) in [(false, 74), (true, 0)] {
         let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
         replicas[0].follow(&fleet[0]);
-        let script = "touch running; while [ -e running ]; do sleep 0.02; done";
         let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
-        let running = run_script(&fleet, &marks, &options, script);
-        marks.wait_for("running");
-        replicas[0].pause();
-        fs::remove_file(marks.path("running")).unwrap();
+        let running = end_job_without(&replicas[0], &fleet, &marks, &options);
         if comes_back {
             thread::sleep(Duration::from_secs(1));
             replicas[0].resume();
