@@ -143,7 +143,13 @@ impl<C: Connection> Commands<C> {
         for command in commands {
             let words = command.value().as_items().into_iter().flatten();
             let words: Vec<&[u8]> = words.filter_map(|word| word.as_bytes()).collect();
-            let is_sent = !matches!(*words, [b"AUTH" | b"CLIENT" | b"HELLO" | b"SELECT", ..]);
+            let is_sent = !matches!(
+                *words,
+                [
+                    b"AUTH" | b"CLIENT" | b"HELLO" | b"SELECT" | b"SUBSCRIBE",
+                    ..
+                ]
+            );
             if is_sent {
                 pipeline.add_command(Cmd::new()).arg(words);
             }
