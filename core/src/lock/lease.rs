@@ -630,8 +630,22 @@ impl Lease {
         let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
-        } else if needs_renewal && self.renew_at != Instant::NEVER {
-            // spread out, so that not all locks act at once
+        } else if needs_renewal {
+            self.renew_soon(cx);
+        }
+    }
+
+    /// A node has restarted, or another server has replaced it. A renewal shows whether it has our key. If not, the node needs a
+    /// repair, or the holder must be told that the lock is lost.
+    pub(crate) fn on_new_server(&mut self, cx: &mut Context, node: NodeId) {
+        if cx.topology.concerns(self.keys.first(), node) {
+            self.renew_soon(cx);
+        }
+    }
+
+    /// Moves a planned renewal forward. The times differ between locks, so that not all of them act at once.
+    fn renew_soon(&mut self, cx: &Context) {
+        if self.renew_at != Instant::NEVER {
             let soon = self.lost_at.duration_since(cx.now) / 8;
             let at = cx.now + share_of(self.id, soon);
             self.renew_at = self.renew_at.min(at);

@@ -40,7 +40,13 @@ impl Locks {
                 commands,
                 ..
             } = &mut self.cx;
+            let former = nodes.incarnation(node);
             let apart = nodes.admit(now, config, node, commands);
+            if former.is_some() && former != nodes.incarnation(node) {
+                for id in self.table.entries.ids() {
+                    self.holding(id, |lease, cx| lease.on_new_server(cx, node));
+                }
+            }
             for other in apart.difference(node.into()) {
                 self.on_node_change(other, None);
             }

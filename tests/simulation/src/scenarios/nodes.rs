@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use quorlock_core::{Replication, RestartCheck};
 
-use super::script::{fault, ms, out_of_reach, renewed, restart, tries, waits, world};
+use super::script::{fault, held, ms, out_of_reach, renewed, restart, tries, waits, world};
 use super::{Off, On, Scenario, Version};
-use crate::plan::{Clock, Fault, FaultKind, Members, Memory, Replicas};
+use crate::plan::{Clock, Fault, FaultKind, Members, Memory, Replicas, Way};
 use crate::{Invariant, Plan};
 
 /// The scenarios of this kind.
@@ -446,9 +446,11 @@ fn unheard_grant_with_wait() -> Plan {
     with_wait(unheard_grant())
 }
 
-/// The replica knows the first lease only, which ends at 1,100 ms. The client has renewed it three times when the node dies.
+/// The replica knows the first lease only, which ends at 1,100 ms. The client has renewed it three times when the node dies. It does
+/// not reach the new primary in time, so it does not notice the loss.
 fn unheard_renewal() -> Plan {
     let mut plan = lagging_failover(200, 1_110);
+    plan.faults.push(held(ms(1_111), 0, &[0], Way::Both, 200));
     plan.operations = vec![renewed(tries(0, 100, 1_500)), waits(1, 1_200, 1_000, 100)];
     plan
 }
