@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! [AUTH [user] password] ─────────────────> OK
+//! SENTINEL MASTER NAME ───────────────────> .., config-epoch, epoch, ..
 //! SENTINEL get-master-addr-by-name NAME ──> host, port
 //! SUBSCRIBE +switch-master ───────────────> NAME old-host old-port new-host new-port
 //! ```
@@ -24,10 +25,10 @@ use crate::wire::server_error::ServerError;
 /// The channel on which a sentinel announces a new primary.
 const SWITCHES: &[u8] = b"+switch-master";
 
-/// The answers of a sentinel have only a few lines.
+/// The longest answer of a sentinel has about 25 fields.
 const LIMITS: DecodeLimits = DecodeLimits {
     depth: 2,
-    elements: 64,
+    elements: 256,
     bulk: 4_096,
     line: 4_096,
     frame: 16_384,
@@ -43,9 +44,10 @@ const LIMITS: DecodeLimits = DecodeLimits {
 /// let mut out = BytesMut::new();
 /// sentinel.encode(&mut out);
 /// assert!(out.starts_with(b"*3\r\n$8\r\nSENTINEL\r\n"));
-/// let mut input = BytesMut::from("*2\r\n$8\r\n10.0.0.1\r\n$4\r\n6379\r\n");
-/// let primary = sentinel.receive(&mut input)?;
-/// assert_eq!(primary, Some(Endpoint::new("10.0.0.1", 6379)));
+/// let mut input = BytesMut::from("*2\r\n$12\r\nconfig-epoch\r\n$1\r\n7\r\n*2\r\n$8\r\n10.0.0.1\r\n$4\r\n6379\r\n");
+/// let primary = sentinel.receive(&mut input)?.unwrap();
+/// assert_eq!(primary.endpoint, Endpoint::new("10.0.0.1", 6379));
+/// assert_eq!(primary.epoch, Some(7));
 /// # Ok::<(), quorlock_core::sentinel::SentinelError>(())
 /// ```
 #[derive(Debug)]
@@ -54,12 +56,25 @@ pub struct Sentinel {
     credentials: Option<Credentials>,
     decoder: Decoder,
     expected: SentinelQuestion,
+    /// The epoch of the address that comes next.
+    epoch: Option<u64>,
+}
+
+/// The primary that a sentinel names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedPrimary {
+    /// Where it listens.
+    pub endpoint: Endpoint,
+    /// Rises with each failover. If sentinels disagree, the one with the highest epoch is right (the documentation of Redis
+    /// Sentinel, "Configuration epochs"). `None` in a message about a change, and if the user may not run `SENTINEL MASTER`.
+    pub epoch: Option<u64>,
 }
 
 /// Which command the next reply answers.
 #[derive(Clone, Copy, Debug)]
 enum SentinelQuestion {
     Login,
+    Epoch,
     Address,
     Subscription,
 }
@@ -89,7 +104,8 @@ impl Sentinel {
             name: name.into(),
             credentials: None,
             decoder: Decoder::new(LIMITS),
-            expected: SentinelQuestion::Address,
+            expected: SentinelQuestion::Epoch,
+            epoch: None,
         }
     }
 
@@ -107,16 +123,18 @@ impl Sentinel {
             credentials.encode(out);
         }
         let name = self.name.as_bytes();
+        // the epoch comes first, so that the address is never older than its epoch
+        encode::command(out, &[b"SENTINEL", b"MASTER", name]);
         encode::command(out, &[b"SENTINEL", b"get-master-addr-by-name", name]);
         encode::command(out, &[b"SUBSCRIBE", SWITCHES]);
     }
 
-    /// Reads all complete replies from the start of `input`, and leaves the rest. Returns the latest address of the primary, if
-    /// the replies have one.
+    /// Reads all complete replies from the start of `input`, and leaves the rest. Returns the primary that these replies
+    /// name last, if they name one.
     ///
     /// # Errors
     /// This sentinel can't help: ask another one.
-    pub fn receive(&mut self, input: &mut BytesMut) -> Result<Option<Endpoint>, SentinelError> {
+    pub fn receive(&mut self, input: &mut BytesMut) -> Result<Option<NamedPrimary>, SentinelError> {
         let mut primary = None;
         while let Some(reply) = self.decoder.decode(input)? {
             let said = match (self.expected, reply.value()) {
@@ -124,21 +142,38 @@ impl Sentinel {
                     return Err(SentinelError::Refused(ServerError::new(line)));
                 }
                 (SentinelQuestion::Login, _) => None,
+                (SentinelQuestion::Epoch, reply) => {
+                    self.epoch = epoch(reply);
+                    None
+                }
                 (SentinelQuestion::Address, reply) => Some(address(&self.name, reply)?),
                 (SentinelQuestion::Subscription, reply) => switched(&self.name, reply)?,
             };
             self.expected = match self.expected {
-                SentinelQuestion::Login => SentinelQuestion::Address,
+                SentinelQuestion::Login => SentinelQuestion::Epoch,
+                SentinelQuestion::Epoch => SentinelQuestion::Address,
                 SentinelQuestion::Address | SentinelQuestion::Subscription => {
                     SentinelQuestion::Subscription
                 }
             };
-            primary = said.or(primary);
+            if let Some(endpoint) = said {
+                let epoch = self.epoch.take();
+                primary = Some(NamedPrimary { endpoint, epoch });
+            }
             let len = reply.len();
             input.advance(len);
         }
         Ok(primary)
     }
+}
+
+/// Reads the answer to `SENTINEL MASTER`, in which names and values alternate.
+fn epoch(reply: Value<'_>) -> Option<u64> {
+    let mut words = items(reply).ok()?.map(text);
+    while words.next()? != Some("config-epoch") {
+        words.next();
+    }
+    words.next()??.parse().ok()
 }
 
 /// Reads the answer to `get-master-addr-by-name`.
@@ -204,6 +239,8 @@ fn endpoint(host: Option<&str>, port: Option<&str>) -> Option<Endpoint> {
 mod tests {
     use super::*;
 
+    const EPOCH: &str =
+        "*4\r\n$4\r\nname\r\n$12\r\nconfig-epoch\r\n$12\r\nconfig-epoch\r\n$2\r\n12\r\n";
     const ADDRESS: &str = "*2\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n";
     const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$14\r\n+switch-master\r\n:1\r\n";
 
@@ -213,21 +250,45 @@ mod tests {
     }
 
     fn receive(sentinel: &mut Sentinel, bytes: &str) -> Result<Option<Endpoint>, SentinelError> {
-        sentinel.receive(&mut BytesMut::from(bytes))
+        let primary = sentinel.receive(&mut BytesMut::from(bytes))?;
+        Ok(primary.map(|primary| primary.endpoint))
+    }
+
+    /// A sentinel that has answered the question for the epoch.
+    fn after_epoch() -> Sentinel {
+        let mut sentinel = Sentinel::new("orders");
+        assert_eq!(receive(&mut sentinel, EPOCH), Ok(None));
+        sentinel
+    }
+
+    #[test]
+    fn only_the_first_address_has_an_epoch() {
+        let switch = message("orders 127.0.0.1 7001 127.0.0.1 7003");
+        for (answers, epoch) in [
+            (&[EPOCH, ADDRESS][..], Some(12)),
+            (&["-NOPERM no\r\n", ADDRESS], None),
+            (&["*1\r\n$12\r\nconfig-epoch\r\n", ADDRESS], None),
+            (&[EPOCH, ADDRESS, SUBSCRIBED, &switch], None),
+        ] {
+            let mut input = BytesMut::from(answers.concat().as_str());
+            let primary = Sentinel::new("orders").receive(&mut input);
+            assert_eq!(primary.map(|it| it.map(|it| it.epoch)), Ok(Some(epoch)));
+        }
     }
 
     #[test]
     fn it_is_asked_for_the_address_and_then_for_its_changes() {
         let mut out = BytesMut::new();
         Sentinel::new("orders").encode(&mut out);
+        let epoch = "*3\r\n$8\r\nSENTINEL\r\n$6\r\nMASTER\r\n$6\r\norders\r\n";
         let asked = "*3\r\n$8\r\nSENTINEL\r\n$23\r\nget-master-addr-by-name\r\n$6\r\norders\r\n";
         let subscribed = "*2\r\n$9\r\nSUBSCRIBE\r\n$14\r\n+switch-master\r\n";
-        assert_eq!(out, [asked, subscribed].concat().as_bytes());
+        assert_eq!(out, [epoch, asked, subscribed].concat().as_bytes());
     }
 
     #[test]
     fn the_address_is_told_first_and_then_its_changes() {
-        let mut sentinel = Sentinel::new("orders");
+        let mut sentinel = after_epoch();
         let at = |port| Ok(Some(Endpoint::new("127.0.0.1", port)));
         assert_eq!(receive(&mut sentinel, ADDRESS), at(7001));
         assert_eq!(receive(&mut sentinel, SUBSCRIBED), Ok(None));
@@ -242,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_refused_subscription_does_not_hide_the_address() {
-        let answers = [ADDRESS, "-NOPERM no channel\r\n"].concat();
+        let answers = [EPOCH, ADDRESS, "-NOPERM no channel\r\n"].concat();
         let primary = receive(&mut Sentinel::new("orders"), &answers);
         assert_eq!(primary, Ok(Some(Endpoint::new("127.0.0.1", 7001))));
     }
@@ -258,7 +319,7 @@ mod tests {
         let mut out = BytesMut::new();
         login().encode(&mut out);
         assert!(out.starts_with(b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n*3\r\n"));
-        let answers = ["+OK\r\n", ADDRESS].concat();
+        let answers = ["+OK\r\n", EPOCH, ADDRESS].concat();
         let primary = receive(&mut login(), &answers);
         assert_eq!(primary, Ok(Some(Endpoint::new("127.0.0.1", 7001))));
         let refused = ["-WRONGPASS no\r\n", ADDRESS].concat();
@@ -268,7 +329,7 @@ mod tests {
 
     #[test]
     fn answers_cut_anywhere_are_read_alike() {
-        let whole = [ADDRESS, SUBSCRIBED].concat();
+        let whole = [EPOCH, ADDRESS, SUBSCRIBED].concat();
         for cut in 1..whole.len() {
             let (mut sentinel, mut input) = (Sentinel::new("orders"), BytesMut::new());
             let mut told = None;
@@ -276,7 +337,12 @@ mod tests {
                 input.extend_from_slice(part);
                 told = sentinel.receive(&mut input).expect("answers").or(told);
             }
-            assert_eq!(told, Some(Endpoint::new("127.0.0.1", 7001)), "{cut}");
+            let told = told.map(|it| (it.endpoint, it.epoch));
+            assert_eq!(
+                told,
+                Some((Endpoint::new("127.0.0.1", 7001), Some(12))),
+                "{cut}"
+            );
             assert!(input.is_empty());
         }
     }
@@ -297,10 +363,10 @@ mod tests {
                 SentinelError::Unexpected,
             ),
         ] {
-            let found = receive(&mut Sentinel::new("orders"), bytes);
+            let found = receive(&mut after_epoch(), bytes);
             assert_eq!(found, Err(error), "{bytes}");
         }
-        let mut sentinel = Sentinel::new("orders");
+        let mut sentinel = after_epoch();
         receive(&mut sentinel, ADDRESS).expect("an address");
         let short = message("orders 127.0.0.1 7001");
         assert_eq!(

@@ -4,6 +4,7 @@ use core::convert::Infallible;
 use core::future::poll_fn;
 use core::time::Duration;
 use std::io;
+use std::sync::Arc;
 use std::time::Instant as Monotonic;
 
 use bytes::{Buf, BytesMut};
@@ -13,7 +14,7 @@ use quorlock_core::{
     session::{Received, Session},
 };
 use quorlock_resp::{DecodeLimits, Value, encode};
-use quorlock_tokio::{NodeUrl, Stream, TokioRuntime};
+use quorlock_tokio::{NodeUrl, Runtime, Stream, TokioRuntime};
 use tokio::time::timeout;
 
 const CHUNK: usize = 4 * 1024;
@@ -74,7 +75,7 @@ impl AdminConnection {
     /// The node can't be reached, or refuses the client.
     async fn open(url: NodeUrl, settings: Settings) -> io::Result<Self> {
         let patience = settings.patience;
-        let runtime = TokioRuntime::current()?;
+        let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
         let stream = within(patience, url.target().connect(&runtime)).await?;
         let mut config = url.into_config();
         config.accept_eviction = settings.accept_eviction;

@@ -14,7 +14,6 @@ use quorlock_core::{Conn, Credentials, Endpoint, Output};
 
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within};
-use crate::sentinels::moved;
 use crate::target::Target;
 
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
@@ -150,13 +149,8 @@ impl Transport {
                 Some(provider) => Some(provider.login().await?),
                 None => None,
             };
-            let (stream, watch) = target.connect_watched(&*runtime).await?;
-            let moved: Option<Moved> = match (target, watch) {
-                (Target::Watched(sentinels), Some(watch)) => {
-                    Some(Box::pin(moved(sentinels, runtime, watch)))
-                }
-                (Target::Fixed(_) | Target::Watched(_), _) => None,
-            };
+            let (stream, watch) = target.connect_watched(&runtime).await?;
+            let moved = watch.map(|watch| -> Moved { Box::pin(watch.moved()) });
             Ok((stream, moved, login))
         };
         self.state = SocketState::Connecting(Box::pin(connecting));
@@ -166,7 +160,7 @@ impl Transport {
     pub(crate) fn probe(&mut self, runtime: &Arc<dyn Runtime>) {
         let (runtime, target) = (Arc::clone(runtime), self.target.clone());
         self.probing = Some(Box::pin(async move {
-            let mut stream = target.connect(&*runtime).await?;
+            let mut stream = target.connect(&runtime).await?;
             let mut rest = Output::PROBE;
             while !rest.is_empty() {
                 let written = poll_fn(|cx| stream.poll_write(cx, rest)).await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::address::{Address, connect};
 use crate::runtime::{Runtime, Stream};
-use crate::sentinels::{SentinelConnection, Sentinels};
+use crate::sentinels::{PrimaryWatch, Sentinels};
 use crate::tls::Tls;
 
 /// How a node is found.
@@ -48,22 +48,22 @@ impl Target {
     ///
     /// # Errors
     /// The node can't be reached, or no sentinel knows its address.
-    pub async fn connect(&self, runtime: &dyn Runtime) -> io::Result<Box<dyn Stream>> {
+    pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self.connect_watched(runtime).await?;
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect). If sentinels have found the node, the [`SentinelConnection`] says when it moves.
+    /// Like [`connect`](Self::connect). If sentinels have found the node, the [`PrimaryWatch`] says when it moves.
     pub(crate) async fn connect_watched(
         &self,
-        runtime: &dyn Runtime,
-    ) -> io::Result<(Box<dyn Stream>, Option<SentinelConnection>)> {
+        runtime: &Arc<dyn Runtime>,
+    ) -> io::Result<(Box<dyn Stream>, Option<PrimaryWatch>)> {
         match self {
-            Self::Fixed(address) => Ok((connect(runtime, address).await?, None)),
+            Self::Fixed(address) => Ok((connect(&**runtime, address).await?, None)),
             Self::Watched(sentinels) => {
                 let watch = sentinels.find(runtime).await?;
-                let primary = watch.primary();
-                match connect(runtime, &primary).await {
+                let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
+                match connect(&**runtime, &primary).await {
                     Ok(stream) => Ok((stream, Some(watch))),
                     Err(error) => Err(io::Error::other(format!("primary {primary}: {error}"))),
                 }

@@ -5,9 +5,10 @@
 )]
 
 use core::time::Duration;
+use std::time::Instant;
 
-use quorlock_driver::{Backoff, Client, RestartCheck, Timing, Verdict};
-use quorlock_tests::connection::keys;
+use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::on_each_make;
 use quorlock_tests::servers::{Options, Sentinels, Server};
 use quorlock_tests::turn;
@@ -15,6 +16,7 @@ use quorlock_tests::turn;
 on_each_make!(
     a_client_follows_when_the_primary_dies,
     a_primary_that_is_silent_is_left_when_it_is_replaced,
+    a_sentinel_that_has_missed_a_failover_is_outvoted,
 );
 
 const KEY: &str = "key";
@@ -74,4 +76,52 @@ fn a_primary_that_is_silent_is_left_when_it_is_replaced(plain: &Options) {
         lock_on(&client, &watched.replica).await;
     });
     watched.primary.resume();
+}
+
+/// A sentinel that knows no other sentinel, and that was told of this primary in this epoch.
+fn sentinel_of(primary: &Server, epoch: u32, plain: &Options) -> Server {
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {} 2", primary.port());
+    let options = plain.clone().into_sentinel().with_line(monitor);
+    Server::start_young(&options.with_line(format!("sentinel config-epoch orders {epoch}")))
+}
+
+/// The first sentinel was cut off during a failover, together with the old primary, which still grants locks.
+fn a_sentinel_that_has_missed_a_failover_is_outvoted(plain: &Options) {
+    let _turn = turn::take();
+    let [old, new] = [(); 2].map(|()| Server::start(plain));
+    let (stale, fresh) = (sentinel_of(&old, 1, plain), sentinel_of(&new, 2, plain));
+    let (first, second) = (stale.address(), fresh.address());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
+    smol::block_on(lock_on(&client_of(&url), &new));
+
+    // this client can only ask the stale sentinel at first
+    fresh.pause();
+    let client = client_of(&url);
+    let guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+    assert_eq!(keys(&old), [KEY]);
+    fresh.resume();
+    assert_eq!(smol::block_on(guard.lost()).cause, LostCause::KeyMissing);
+}
+
+/// The new primary lacks the lock, so another client can get it there. The holder must not wait for its next renewal to find out.
+#[test]
+fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    let lease = Duration::from_mins(2);
+    let builder = quorlock_smol::builder().restart_check(RestartCheck::Off);
+    let builder = builder
+        .max_ttl(Ttl::new(lease).unwrap())
+        .nodes([watched.url()])
+        .unwrap();
+    let client = builder.build().unwrap();
+    Connection::to(&watched.replica).order(&["CONFIG", "SET", "replica-read-only", "no"]);
+    let guard = smol::block_on(client.lock(KEY).ttl(lease).acquire()).unwrap();
+    // stands for a lock that was granted after the replica had left its primary
+    let mut replica = Connection::to(&watched.replica);
+    assert!((0..100_000).any(|_| replica.call(&["DEL", KEY]).bytes() == b":1\r\n"));
+    let began = Instant::now();
+    Connection::to(&watched.sentinels[0]).order(&["SENTINEL", "FAILOVER", "orders"]);
+    assert_eq!(smol::block_on(guard.lost()).cause, LostCause::KeyMissing);
+    assert!(began.elapsed() < lease / 6, "{:?}", began.elapsed());
 }

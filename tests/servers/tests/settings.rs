@@ -71,7 +71,11 @@ fn a_client_follows_a_failover_that_it_was_not_told_of() {
         for mut stream in sentinel.incoming().map_while(Result::ok).take(100) {
             stream.read_exact(&mut [0]).unwrap();
             let digits = port.to_string().len();
-            write!(stream, "*2\r\n$9\r\n127.0.0.1\r\n${digits}\r\n{port}\r\n").unwrap();
+            write!(
+                stream,
+                "-NOPERM no epoch\r\n*2\r\n$9\r\n127.0.0.1\r\n${digits}\r\n{port}\r\n"
+            )
+            .unwrap();
             open.push(stream);
             port = new_port;
         }

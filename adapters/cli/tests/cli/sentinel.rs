@@ -47,3 +47,16 @@ fn a_sentinel_that_wants_a_password_says_so() {
         assert!(refused.stderr.contains(words), "{}", refused.stderr);
     }
 }
+
+#[test]
+fn a_frozen_sentinel_does_not_hide_the_locks() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    watched.sentinels[0].pause();
+    let all = watched.url();
+    let (two, _) = all.rsplit_once('&').unwrap();
+    for url in [&all, two] {
+        let listed = outcome(quorlock_on("list", &[url.to_owned()], &[]));
+        assert_eq!(listed.code(), 0, "{url}: {}", listed.stderr);
+    }
+}

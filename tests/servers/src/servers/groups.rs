@@ -252,7 +252,7 @@ pub struct Sentinels {
     pub primary: Server,
     /// The replica that takes over.
     pub replica: Server,
-    /// The sentinels, in the order in which clients ask them.
+    /// The sentinels, in the order of the URL.
     pub sentinels: [Server; 3],
 }
 
