@@ -84,8 +84,12 @@ impl Decoder {
 
     #[inline(never)]
     fn decode_larger_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
-        if let Some(bulk) = self.scanner.bulk(input) {
-            return Ok(Some(Frame::new(&[bulk.entry], input, bulk.len)));
+        if let Some(single) = self
+            .scanner
+            .bulk(input)
+            .or_else(|| self.scanner.one_line(input))
+        {
+            return Ok(Some(Frame::single(single.entry, input, single.len)));
         }
         match self.scanner.advance(input) {
             Some(len) => Ok(Some(Frame::new(self.scanner.tape(), input, len))),

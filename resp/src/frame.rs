@@ -14,7 +14,7 @@ use crate::value::Value;
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. OK, nulls and single digits need no memory besides. Another short reply has
+/// A frame is 16 bytes long and cheap to move. OK, nulls and most small integers need no memory besides. Another short reply has
 /// its own allocation, so that a frame that is kept does not keep the whole read buffer alive. A long reply shares the
 /// received bytes.
 #[derive(Clone)]
@@ -26,6 +26,8 @@ pub struct Frame {
 enum Content {
     /// A value from [`Scanner::tiny`](crate::scan::Scanner::tiny). Its bytes follow from the value.
     Tiny(TapeEntry),
+    /// An integer of up to five characters. The bytes begin with its line.
+    Integer(i32, [u8; 8]),
     Short(Box<Short>),
     Long(Box<Long>),
 }
@@ -63,6 +65,20 @@ impl Frame {
         }
     }
 
+    /// Takes the first `len` bytes of `input`, which are a single value.
+    #[inline]
+    pub(crate) fn single(entry: TapeEntry, input: &mut BytesMut, len: usize) -> Self {
+        if entry.tag == Tag::Integer
+            && let Some(&bytes) = input.first_chunk().filter(|bytes| len <= bytes.len())
+            && let Ok(number) = i32::try_from(entry.value.cast_signed())
+        {
+            input.advance(len);
+            let content = Content::Integer(number, bytes);
+            return Self { content };
+        }
+        Self::new(&[entry], input, len)
+    }
+
     /// Takes the first `len` bytes of `input`, which `tape` describes.
     #[inline]
     pub(crate) fn new(tape: &[TapeEntry], input: &mut BytesMut, len: usize) -> Self {
@@ -87,6 +103,11 @@ impl Frame {
             Content::Tiny(entry) => {
                 let bytes = tiny_bytes(*entry);
                 Reply::new(bytes, bytes.len(), &[], *entry)
+            }
+            Content::Integer(number, bytes) => {
+                let entry = TapeEntry::scalar(Tag::Integer, i64::from(*number).cast_unsigned());
+                let end = bytes.iter().position(|byte| *byte == b'\n');
+                Reply::new(bytes, end.map_or(0, |end| end + 1), &[], entry)
             }
             Content::Short(short) => {
                 let entries = short.entries.get(..usize::from(short.count));

@@ -1,7 +1,7 @@
 //! The scanner: reads the bytes from left to right, and writes the tape.
 //!
-//! It remembers its position between calls. So it examines each byte at most twice: first to try whether the whole value is
-//! there in a usual form, and then, if not, to find the place where it must wait. It does not examine the text of bulk
+//! It remembers its position between calls. It first tries whether a whole value is there in a usual form, which is short.
+//! If not, it examines the value once more, to find the place where it must wait. It does not examine the text of bulk
 //! strings.
 
 mod line;
@@ -132,6 +132,20 @@ impl Scanner {
         let bulk = usual::bulk(word::load_at(input, 0), input, 0)?;
         self.examine(bulk.len - bulk.unseen());
         Some(bulk)
+    }
+
+    /// Reads a frame that is an integer, a simple string or an error. It does not write to the tape.
+    #[inline]
+    pub(crate) fn one_line(&mut self, input: &[u8]) -> Option<Usual> {
+        let head = word::load_at(input, 0);
+        let line = match word::first(head) {
+            b':' if self.fresh => usual::integer(head, input, 0),
+            b'+' if self.fresh => usual::line(Tag::Simple, head, input, 0),
+            b'-' if self.fresh => usual::line(Tag::Error, head, input, 0),
+            _ => None,
+        }?;
+        self.examine(line.len);
+        Some(line)
     }
 
     /// Goes on reading `input`, which must begin with the current frame. Returns the length of the frame if it is complete;

@@ -73,6 +73,16 @@ fn allocations_of_frames(stream: &str) -> u64 {
     cost.count_total
 }
 
+/// An integer in the last seven bytes of the input is copied like a long one.
+#[test]
+fn small_integers_are_owned_without_allocations() {
+    assert_eq!(
+        allocations_of_frames(":10\r\n:-9999\r\n:-1\r\n:99999\r\n"),
+        0
+    );
+    assert_eq!(allocations_of_frames(":100000\r\n:10\r\n"), 2);
+}
+
 #[test]
 fn what_a_lock_client_reads_most_is_owned_without_allocations() {
     assert_eq!(allocations_of_frames("+OK\r\n$-1\r\n_\r\n:0\r\n:9\r\n"), 0);

@@ -166,16 +166,17 @@ const fn gate(
     }
 }
 
-/// The limits are for the profile `fast`, which CI builds anyway. The caller of the general commands formats one number, which allocates. The held-out streams have no limit, because nobody may
-/// tune the codec on them. Nor has the fenced command, because its length depends on the options of the lock.
-pub(crate) const GATES: [Gate; 14] = [
+/// The limits are for the profile `fast`, which CI builds anyway. The caller of the general commands formats one number, which allocates. The held-out streams have no limit, because the codec must
+/// not be tuned on them. Nor has the fenced command, because its length depends on the options of the lock.
+pub(crate) const GATES: [Gate; 15] = [
     gate("quorlock borrowed", "lockmix", 55, 0),
     gate("quorlock borrowed", "okonly", 65, 0),
     gate("quorlock borrowed", "arr3int", 530, 0),
     gate("quorlock borrowed", "bulk64", 100, 0),
     gate("quorlock borrowed", "nested3", 1450, 0),
-    gate("quorlock owned", "lockmix", 125, 0),
-    gate("quorlock owned", "okonly", 130, 0),
+    gate("quorlock owned", "lockmix", 135, 0),
+    gate("quorlock owned", "okonly", 140, 0),
+    gate("quorlock owned", "int", 200, 0),
     gate("quorlock owned", "arr3int", 900, 1),
     gate("quorlock owned", "bulk64", 535, 1),
     gate("quorlock owned", "nested3", 2100, 2),

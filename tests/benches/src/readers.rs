@@ -724,7 +724,11 @@ pub(crate) mod zero {
         cannot: |stream| match stream {
             Stream::LockMix | Stream::HeldOut2 => Some("`$-1` is an error"),
             Stream::Nested | Stream::HeldOut3 => Some("no maps and no pushes"),
-            Stream::OkOnly | Stream::ThreeIntegers | Stream::Bulk64 | Stream::Bulk16K => None,
+            Stream::OkOnly
+            | Stream::Integers
+            | Stream::ThreeIntegers
+            | Stream::Bulk64
+            | Stream::Bulk16K => None,
         },
     };
 

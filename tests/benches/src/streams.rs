@@ -13,6 +13,8 @@ pub(crate) enum Stream {
     LockMix,
     /// Only `+OK`. If this is faster than the mix, the reader depends on branch prediction.
     OkOnly,
+    /// Integers of 1 to 5 digits, such as counters and lengths.
+    Integers,
     /// Arrays of three integers of 1 to 5 digits.
     ThreeIntegers,
     /// Bulk strings of 64 bytes.
@@ -34,9 +36,10 @@ pub(crate) struct Sample {
 }
 
 impl Stream {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::LockMix,
         Self::OkOnly,
+        Self::Integers,
         Self::ThreeIntegers,
         Self::Bulk64,
         Self::Bulk16K,
@@ -49,6 +52,7 @@ impl Stream {
         match self {
             Self::LockMix => "lockmix",
             Self::OkOnly => "okonly",
+            Self::Integers => "int",
             Self::ThreeIntegers => "arr3int",
             Self::Bulk64 => "bulk64",
             Self::Bulk16K => "bulk16k",
@@ -63,6 +67,7 @@ impl Stream {
             Self::Nested | Self::HeldOut3 => Protocol::Resp3,
             Self::LockMix
             | Self::OkOnly
+            | Self::Integers
             | Self::ThreeIntegers
             | Self::Bulk64
             | Self::Bulk16K
@@ -77,9 +82,12 @@ impl Stream {
             Self::HeldOut2 => recording(include_bytes!("../held_out/resp2")),
             Self::HeldOut3 => recording(include_bytes!("../held_out/resp3")),
             Self::Bulk16K => self.generated(frames / 100),
-            Self::LockMix | Self::OkOnly | Self::ThreeIntegers | Self::Bulk64 | Self::Nested => {
-                self.generated(frames)
-            }
+            Self::LockMix
+            | Self::OkOnly
+            | Self::Integers
+            | Self::ThreeIntegers
+            | Self::Bulk64
+            | Self::Nested => self.generated(frames),
         }
     }
 
@@ -99,6 +107,7 @@ impl Stream {
         match self {
             Self::LockMix => out.push_str(pick(random, &["+OK\r\n", "$-1\r\n", ":1\r\n"])),
             Self::OkOnly => out.push_str("+OK\r\n"),
+            Self::Integers => integer(random, 5, out),
             Self::ThreeIntegers => {
                 out.push_str("*3\r\n");
                 (0..3).for_each(|_| integer(random, 5, out));
