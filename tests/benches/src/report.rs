@@ -38,7 +38,7 @@ pub(crate) fn times(timings: &Timings) -> String {
     let mut text = section(
         "What has to hold",
         &format!(
-            "By the least of the rounds.\n\n{}{AIM_ONLY}",
+            "By the medians of the rounds.\n\n{}{AIM_ONLY}",
             claimed(&claims(timings))
         ),
     );
@@ -276,7 +276,7 @@ impl Figures<'_> {
     /// The smallest time of a case, in ns per reply. Larger times include the load of other programs.
     fn ns(&self, name: &'static str, stream: Stream, delivery: Delivery) -> Option<f64> {
         let timing = self.timings.get(&[name, stream.name(), delivery.name()])?;
-        Some(timing.min)
+        Some(timing.median)
     }
 
     /// The fastest of the other libraries, and how many times as long as `ours` it takes.
@@ -391,7 +391,7 @@ impl Figures<'_> {
             let timing = self.timings.get(&[IN_PLACE, bulk.name, BULK_IN_SEGMENTS])?;
             Some(Claim {
                 text: format!("{IN_PLACE}: ns per byte, {} {BULK_IN_SEGMENTS}", bulk.name),
-                measured: timing.min,
+                measured: timing.median,
                 bound: Bound::AtMost(0.1),
             })
         }));
@@ -400,7 +400,7 @@ impl Figures<'_> {
 
     /// The largest time per byte divided by the smallest one.
     fn spread(&self, ours: Reader, delivery: &'static str, sizes: &[Size]) -> Option<f64> {
-        let of = |size: &Size| Some(self.timings.get(&[ours.name, size.name, delivery])?.min);
+        let of = |size: &Size| Some(self.timings.get(&[ours.name, size.name, delivery])?.median);
         let figures: Vec<f64> = sizes.iter().map(of).collect::<Option<_>>()?;
         let largest = figures.iter().copied().max_by(f64::total_cmp)?;
         let least = figures.iter().copied().min_by(f64::total_cmp)?;
@@ -414,7 +414,7 @@ impl Figures<'_> {
             ("quorlock general", 4.0, 5.0),
         ] {
             for command in [Command::Set, Command::Evalsha] {
-                let ns = |name| Some(self.timings.get(&[name, command.name(), "buffer"])?.min);
+                let ns = |name| Some(self.timings.get(&[name, command.name(), "buffer"])?.median);
                 let Some(own) = ns(ours) else { continue };
                 let peers = ["redis-rs", "redis-protocol", "hiredis"];
                 let there = WRITERS.iter().filter(|it| peers.contains(&it.name));
