@@ -43,12 +43,15 @@ use crate::token::Fencing;
 use crate::util::slab::{Id, Slab};
 use crate::util::timers::Timers;
 use crate::wire::command::{Command, CommandId};
-use crate::wire::reply::{AcquireReply, Answer, CommandError};
-use crate::wire::server_error::ErrorKind;
+use crate::wire::reply::{AcquireReply, Answer, CommandError, ExtendReply};
+use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// `now` may go back by this much without consequences: threads may call in a different order from the one in which they read the
 /// clock.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
+
+/// Stands for the error of a server, which only answers with a number.
+const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 
 /// All locks of one client over one group of nodes, for programs with their own Redis client.
 ///
@@ -340,7 +343,10 @@ impl Locks {
             Answer::Set(Ok(true)) if self.cx.config.fencing == Fencing::On => {}
             Answer::Set(answer) => self.on_vote(node, id, RoundAnswer::Set(answer)),
             Answer::Extend(answer) => {
-                self.cx.nodes.note_error(node, answer.as_ref().err());
+                let unreplicated = (answer == Ok(ExtendReply::TooFewReplicas))
+                    .then(|| CommandError::Refused(ServerError::new(TOO_FEW_REPLICAS)));
+                let error = unreplicated.as_ref().or(answer.as_ref().err());
+                self.cx.nodes.note_error(node, error);
                 self.holding(lock, |lease, cx| {
                     lease.on_renewal_answer(cx, attempt, &answer);
                 });

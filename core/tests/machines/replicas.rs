@@ -184,6 +184,8 @@ fn an_extension_counts_when_the_replica_has_it() {
             [Event::ExtendFailed(failed)] => {
                 assert!(!extended);
                 assert_eq!(failed.failed, nodes(&[0]));
+                let error = wire.client.last_error(node(0)).unwrap();
+                assert!(error.message().contains("too few replicas"), "{error}");
             }
             other => panic!("{other:?}"),
         }
