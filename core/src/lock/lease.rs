@@ -228,10 +228,10 @@ impl Lease {
     /// A node has refused our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the
     /// age of the lock, because the other owner's key may stay for long.
     fn renew_early(&mut self, cx: &Context) {
-        if self.auto_extend && self.renew_at != Instant::NEVER {
+        if self.auto_extend {
             let age = cx.now.duration_since(self.window.from);
             let pause = age.max(cx.config.timing.retry.longest);
-            self.renew_at = self.renew_at.min(cx.now + pause);
+            self.renew_by(cx.now + pause);
         }
     }
 
@@ -631,23 +631,15 @@ impl Lease {
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
-            self.renew_soon(cx);
-        }
-    }
-
-    /// A node has restarted, or another server has replaced it. A renewal shows whether it has our key. If not, the node needs a
-    /// repair, or the holder must be told that the lock is lost.
-    pub(crate) fn on_new_server(&mut self, cx: &mut Context, node: NodeId) {
-        if cx.topology.concerns(self.keys.first(), node) {
-            self.renew_soon(cx);
-        }
-    }
-
-    /// Moves a planned renewal forward. The times differ between locks, so that not all of them act at once.
-    fn renew_soon(&mut self, cx: &Context) {
-        if self.renew_at != Instant::NEVER {
+            // spread out, so that not all locks act at once
             let soon = self.lost_at.duration_since(cx.now) / 8;
-            let at = cx.now + share_of(self.id, soon);
+            self.renew_by(cx.now + share_of(self.id, soon));
+        }
+    }
+
+    /// If a renewal is planned, makes sure that it starts at `at` or earlier.
+    pub(crate) fn renew_by(&mut self, at: Instant) {
+        if self.renew_at != Instant::NEVER {
             self.renew_at = self.renew_at.min(at);
         }
     }

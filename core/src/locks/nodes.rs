@@ -1,5 +1,7 @@
 //! What changes of nodes and cluster slots mean for the locks.
 
+use core::time::Duration;
+
 use super::Locks;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
@@ -15,6 +17,10 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operation};
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
+
+/// On a new connection, the server may be another one, or may have lost keys. So the locks that can't do without this node are
+/// renewed early, which tells their holders of a loss. This is the time from one of these renewals to the next.
+const CHECK_SPACING: Duration = Duration::from_micros(100);
 
 impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
@@ -40,12 +46,16 @@ impl Locks {
                 commands,
                 ..
             } = &mut self.cx;
-            let former = nodes.incarnation(node);
             let apart = nodes.admit(now, config, node, commands);
-            if former.is_some() && former != nodes.incarnation(node) {
-                for id in self.table.entries.ids() {
-                    self.holding(id, |lease, cx| lease.on_new_server(cx, node));
-                }
+            let mut at = now;
+            for id in self.table.entries.ids() {
+                self.holding(id, |lease, cx| {
+                    let group = cx.group(&lease.keys, cx.nodes.connected);
+                    if !group.suffices_without(node.into()) {
+                        lease.renew_by(at);
+                        at += CHECK_SPACING;
+                    }
+                });
             }
             for other in apart.difference(node.into()) {
                 self.on_node_change(other, None);

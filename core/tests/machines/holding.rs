@@ -1052,3 +1052,19 @@ fn a_shorter_lease_takes_effect_when_the_longer_one_has_ended() {
     }
     assert_eq!(world.last.unwrap().ttl, ttl(1_000));
 }
+
+/// The server may be another one, or may have been a replica meanwhile.
+#[test]
+fn a_lock_is_renewed_at_once_on_a_new_connection_to_its_only_node() {
+    let mut world = World::new(1);
+    let other = world.acquire_key("other", Wait::Try);
+    world.command(Operation::Acquire);
+    // the place of this lock in the table must not delay it
+    world.hold();
+    world.set.cancel(world.now, other);
+    world.command(Operation::Release);
+    world.down(0);
+    world.ready(0);
+    world.set.handle_timeout(world.now);
+    world.command(Operation::Extend);
+}
