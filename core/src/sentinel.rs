@@ -58,6 +58,7 @@ pub struct Sentinel {
     expected: SentinelQuestion,
     /// The epoch of the address that comes next.
     epoch: Option<u64>,
+    refusal: Option<ServerError>,
 }
 
 /// The primary that a sentinel names.
@@ -106,6 +107,7 @@ impl Sentinel {
             decoder: Decoder::new(LIMITS),
             expected: SentinelQuestion::Epoch,
             epoch: None,
+            refusal: None,
         }
     }
 
@@ -129,6 +131,13 @@ impl Sentinel {
         encode::command(out, &[b"SUBSCRIBE", SWITCHES]);
     }
 
+    /// The error with which the sentinel has answered the first question, until it names a primary. If the connection ends
+    /// before that, this is probably the reason: for example, the sentinel has too many clients.
+    #[must_use]
+    pub const fn refusal(&self) -> Option<&ServerError> {
+        self.refusal.as_ref()
+    }
+
     /// Reads all complete replies from the start of `input`, and leaves the rest. Returns the primary that these replies
     /// name last, if they name one.
     ///
@@ -143,6 +152,7 @@ impl Sentinel {
                 }
                 (SentinelQuestion::Login, _) => None,
                 (SentinelQuestion::Epoch, reply) => {
+                    self.refusal = reply.as_error().map(ServerError::new);
                     self.epoch = epoch(reply);
                     None
                 }
@@ -157,6 +167,7 @@ impl Sentinel {
                 }
             };
             if let Some(endpoint) = said {
+                self.refusal = None;
                 let epoch = self.epoch.take();
                 primary = Some(NamedPrimary { endpoint, epoch });
             }

@@ -14,6 +14,7 @@ use quorlock_core::{Conn, Credentials, Endpoint, Output};
 
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within};
+use crate::sentinels::NewestPrimary;
 use crate::target::Target;
 
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
@@ -55,6 +56,7 @@ pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
     pub(crate) conn: Option<Conn>,
     target: Target,
+    newest: NewestPrimary,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -110,6 +112,7 @@ impl Transport {
         Self {
             conn: None,
             target,
+            newest: NewestPrimary::default(),
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -143,13 +146,13 @@ impl Transport {
         let provider = provider.cloned();
         self.provider = provider.clone().map(|it| (it, Arc::clone(runtime)));
         let runtime = Arc::clone(runtime);
-        let target = self.target.clone();
+        let (target, newest) = (self.target.clone(), self.newest.clone());
         let connecting = async move {
             let login = match provider {
                 Some(provider) => Some(provider.login().await?),
                 None => None,
             };
-            let (stream, watch) = target.connect_watched(&runtime).await?;
+            let (stream, watch) = target.connect_watched(&runtime, &newest).await?;
             let moved = watch.map(|watch| -> Moved { Box::pin(watch.moved()) });
             Ok((stream, moved, login))
         };

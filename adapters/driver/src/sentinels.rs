@@ -10,7 +10,8 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
@@ -24,7 +25,7 @@ use crate::tls::Tls;
 /// How long a sentinel may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// After the first answer, the client waits this long for a majority of the sentinels.
+/// After the first answer, the client waits this long for the other sentinels.
 const GRACE: Duration = Duration::from_millis(300);
 
 /// A sentinel that has failed is asked again after this time.
@@ -32,6 +33,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// After this time without news, the client asks a sentinel again on a new connection. A firewall may have forgotten the old one.
 const QUIET: Duration = Duration::from_secs(10);
+
+/// The client forgets the highest epoch if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
+const REMEMBERED: Duration = Duration::from_secs(30);
 
 /// The size of one read. An answer has a few hundred bytes.
 const CHUNK: usize = 1_024;
@@ -44,7 +48,7 @@ const READS: usize = 64;
 pub struct Sentinels {
     /// The name that the sentinels use for the primary.
     pub name: String,
-    /// The addresses of the sentinels. If they name different primaries with the same epoch, the first one counts.
+    /// The addresses of the sentinels. If they name different primaries with the same epoch, the first one that has answered counts.
     pub sentinels: Vec<Address>,
     /// The credentials for the sentinels, if they need any.
     pub credentials: Option<Credentials>,
@@ -69,27 +73,64 @@ type Answers = SelectAll<BoxStream<'static, (usize, io::Result<NamedPrimary>)>>;
 /// The primary that the sentinels have named, and the connections on which they will report a new one.
 pub(crate) struct PrimaryWatch {
     pub(crate) primary: NamedPrimary,
+    /// A sentinel that has named it.
+    pub(crate) named_by: Address,
     answers: Answers,
     /// The sentinels that have named this primary.
     agreeing: BTreeSet<usize>,
 }
 
+/// The answer with the highest epoch, and when a sentinel last gave it. It outlasts connections, so that a client does not
+/// return to an old primary only because a stale sentinel answers first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NewestPrimary(Arc<Mutex<Option<(NamedPrimary, Instant)>>>);
+
+impl NewestPrimary {
+    /// Notes the answer of a sentinel. Fails if it is out of date.
+    fn check(&self, named: NamedPrimary, now: Instant) -> io::Result<NamedPrimary> {
+        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        newest.take_if(|(_, at)| *at + REMEMBERED <= now);
+        match (&*newest, named.epoch) {
+            (_, None) => {}
+            (Some((newest, _)), Some(epoch)) if Some(epoch) < newest.epoch => {
+                if named.endpoint != newest.endpoint {
+                    let (old, new) = (&named.endpoint, &newest.endpoint);
+                    let words = format!("it has missed the failover from {old} to {new}");
+                    return Err(io::Error::other(words));
+                }
+            }
+            (_, Some(_)) => *newest = Some((named.clone(), now)),
+        }
+        Ok(named)
+    }
+}
+
 impl Sentinels {
-    /// Asks all sentinels, and takes the primary with the highest epoch. A majority of them is enough: a failover needs a
-    /// majority too.
+    /// Asks all sentinels, and takes the primary with the highest epoch.
     ///
     /// # Errors
     /// No sentinel knows the primary.
     pub(crate) async fn find(
         self: &Arc<Self>,
         runtime: &Arc<dyn Runtime>,
+        newest: &NewestPrimary,
     ) -> io::Result<PrimaryWatch> {
         if self.sentinels.is_empty() {
             return Err(io::Error::other("no sentinel is given"));
         }
         let listen = |(place, address): (usize, &Address)| {
-            let answers = self.listen(Arc::clone(runtime), address.clone());
-            answers.map(move |answer| (place, answer)).boxed()
+            let listener = SentinelListener {
+                sentinels: Arc::clone(self),
+                runtime: Arc::clone(runtime),
+                newest: newest.clone(),
+                address: address.clone(),
+                connection: None,
+                must_pause: false,
+            };
+            let next = move |mut listener: SentinelListener| async move {
+                Some(((place, listener.next().await), listener))
+            };
+            stream::unfold(listener, next).boxed()
         };
         let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
         let said = self.first_answers(&**runtime, &mut answers).await;
@@ -97,7 +138,10 @@ impl Sentinels {
             said.iter()
                 .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?)))
         };
-        let Some((_, primary)) = named().min_by_key(|(_, it)| Reverse(it.epoch)) else {
+        let best = named().min_by_key(|(_, it)| Reverse(it.epoch));
+        let Some((named_by, primary)) =
+            best.and_then(|(place, it)| Some((self.sentinels.get(place)?, it)))
+        else {
             let errors = said.values().filter_map(|it| it.as_ref().err());
             let errors: Vec<_> = errors.map(io::Error::to_string).collect();
             return Err(io::Error::other(errors.join("; ")));
@@ -106,26 +150,25 @@ impl Sentinels {
         Ok(PrimaryWatch {
             agreeing: agreeing.map(|(place, _)| place).collect(),
             primary: primary.clone(),
+            named_by: named_by.clone(),
             answers,
         })
     }
 
-    /// Collects answers until all sentinels have answered or failed, a majority has given its epoch, or [`GRACE`] is over.
+    /// Collects answers until all sentinels have answered or failed, or [`GRACE`] is over.
     async fn first_answers(
         &self,
         runtime: &dyn Runtime,
         answers: &mut Answers,
     ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
         let (mut said, mut grace) = (BTreeMap::new(), None);
-        let count = self.sentinels.len();
         poll_fn(|cx| {
             while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
                 if answer.is_ok() && grace.is_none() {
                     grace = Some(runtime.timer(runtime.now() + GRACE));
                 }
                 said.insert(place, answer);
-                let epochs = said.values().flatten().filter_map(|it| it.epoch);
-                if said.len() == count || epochs.count() > count / 2 {
+                if said.len() == self.sentinels.len() {
                     return Poll::Ready(());
                 }
             }
@@ -135,24 +178,6 @@ impl Sentinels {
         })
         .await;
         said
-    }
-
-    /// Each primary that one sentinel names, and each failure to ask it.
-    fn listen(
-        self: &Arc<Self>,
-        runtime: Arc<dyn Runtime>,
-        address: Address,
-    ) -> impl StreamExt<Item = io::Result<NamedPrimary>> + use<> {
-        let listener = SentinelListener {
-            sentinels: Arc::clone(self),
-            runtime,
-            address,
-            connection: None,
-            has_failed: false,
-        };
-        stream::unfold(listener, |mut listener| async {
-            Some((listener.next().await, listener))
-        })
     }
 }
 
@@ -176,9 +201,11 @@ impl PrimaryWatch {
 struct SentinelListener {
     sentinels: Arc<Sentinels>,
     runtime: Arc<dyn Runtime>,
+    newest: NewestPrimary,
     address: Address,
-    connection: Option<SentinelConnection>,
-    has_failed: bool,
+    /// With the primary that the sentinel has named on it.
+    connection: Option<(SentinelConnection, Endpoint)>,
+    must_pause: bool,
 }
 
 struct SentinelConnection {
@@ -188,22 +215,23 @@ struct SentinelConnection {
 }
 
 impl SentinelListener {
-    /// Waits for a message about a new primary. Without a connection, or after a long silence, asks on a new connection.
+    /// Waits for a message about a failover, or for a long silence. Then asks on a new connection, because a message has no epoch.
     async fn next(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
-        if let Some(connection) = &mut self.connection {
-            match within(&*runtime, QUIET, poll_fn(|cx| connection.poll_said(cx))).await {
-                Ok(primary) => return Ok(primary),
-                Err(error) => self.has_failed = error.kind() != io::ErrorKind::TimedOut,
-            }
-            self.connection = None;
+        if let Some((mut connection, former)) = self.connection.take() {
+            let message = poll_fn(|cx| connection.poll_said(cx));
+            self.must_pause = match within(&*runtime, QUIET, message).await {
+                Ok(named) => named.endpoint == former,
+                Err(error) => error.kind() != io::ErrorKind::TimedOut,
+            };
         }
-        if self.has_failed {
-            // a sentinel may end each connection at once
+        if self.must_pause {
+            // a sentinel may end each connection at once, or repeat its message without end
             runtime.timer(runtime.now() + PAUSE).await;
         }
         let answer = within(&*runtime, PATIENCE, self.ask()).await;
-        self.has_failed = answer.is_err();
+        self.must_pause = answer.is_err();
+        let answer = answer.and_then(|named| self.newest.check(named, runtime.now()));
         answer.map_err(|error| io::Error::other(format!("sentinel {}: {error}", self.address)))
     }
 
@@ -227,8 +255,13 @@ impl SentinelListener {
             sentinel,
             input: BytesMut::new(),
         };
-        let primary = poll_fn(|cx| connection.poll_said(cx)).await?;
-        self.connection = Some(connection);
+        let answer = poll_fn(|cx| connection.poll_said(cx)).await;
+        let primary = answer.map_err(|error| match connection.sentinel.refusal() {
+            // an error without a text comes from the socket
+            Some(refusal) if error.get_ref().is_none() => io::Error::other(refusal.to_string()),
+            Some(_) | None => error,
+        })?;
+        self.connection = Some((connection, primary.endpoint.clone()));
         Ok(primary)
     }
 }
@@ -258,5 +291,29 @@ impl SentinelConnection {
             }
         }
         Poll::Ready(Err(io::Error::other("it sends more than a sentinel does")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lower_epoch_counts_only_after_the_higher_one_is_forgotten() {
+        let (newest, start) = (NewestPrimary::default(), Instant::now());
+        for (second, port, epoch, counts) in [
+            (0, 2, Some(5), true),
+            (1, 1, Some(4), false),
+            (2, 1, None, true),
+            (10, 2, Some(5), true),
+            (20, 2, Some(0), true),
+            (39, 1, Some(4), false),
+            (40, 1, Some(0), true),
+        ] {
+            let endpoint = Endpoint::new("primary", port);
+            let now = start + Duration::from_secs(second);
+            let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
+            assert_eq!(checked.is_ok(), counts, "after {second} s");
+        }
     }
 }

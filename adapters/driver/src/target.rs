@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::address::{Address, connect};
 use crate::runtime::{Runtime, Stream};
-use crate::sentinels::{PrimaryWatch, Sentinels};
+use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
 use crate::tls::Tls;
 
 /// How a node is found.
@@ -49,7 +49,9 @@ impl Target {
     /// # Errors
     /// The node can't be reached, or no sentinel knows its address.
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
-        let (stream, _) = self.connect_watched(runtime).await?;
+        let (stream, _) = self
+            .connect_watched(runtime, &NewestPrimary::default())
+            .await?;
         Ok(stream)
     }
 
@@ -57,15 +59,19 @@ impl Target {
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
+        newest: &NewestPrimary,
     ) -> io::Result<(Box<dyn Stream>, Option<PrimaryWatch>)> {
         match self {
             Self::Fixed(address) => Ok((connect(&**runtime, address).await?, None)),
             Self::Watched(sentinels) => {
-                let watch = sentinels.find(runtime).await?;
+                let watch = sentinels.find(runtime, newest).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
                 match connect(&**runtime, &primary).await {
                     Ok(stream) => Ok((stream, Some(watch))),
-                    Err(error) => Err(io::Error::other(format!("primary {primary}: {error}"))),
+                    Err(error) => Err(io::Error::other(format!(
+                        "primary {primary}: {error} (sentinel {} has named it)",
+                        watch.named_by
+                    ))),
                 }
             }
         }

@@ -5,11 +5,13 @@
 )]
 
 use core::time::Duration;
+use std::thread;
 use std::time::Instant;
 
 use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::on_each_make;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Options, Sentinels, Server};
 use quorlock_tests::turn;
 
@@ -124,4 +126,38 @@ fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
     Connection::to(&watched.sentinels[0]).order(&["SENTINEL", "FAILOVER", "orders"]);
     assert_eq!(smol::block_on(guard.lost()).cause, LostCause::KeyMissing);
     assert!(began.elapsed() < lease / 6, "{:?}", began.elapsed());
+}
+
+/// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
+#[test]
+fn a_client_remembers_the_highest_epoch() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let (stale, fresh) = (sentinel_of(&old, 1, &plain), sentinel_of(&new, 2, &plain));
+    let far = Proxy::start(fresh.address());
+    far.switch_both(Link::Delay(Duration::from_millis(250)));
+    let (first, second) = (stale.address(), far.address());
+    let client = client_of(&format!(
+        "redis+sentinel://{first}/orders?sentinel={second}"
+    ));
+    let is_on_new = |_| {
+        let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+        thread::sleep(Duration::from_millis(50));
+        keys(&new) == [KEY]
+    };
+    assert!((0..100).any(is_on_new));
+}
+
+#[test]
+fn a_sentinel_that_hangs_up_is_quoted() {
+    let options = Options::new().into_sentinel().with_line("maxclients 1");
+    let sentinel = Server::start_young(&options);
+    let _only_client = Connection::to(&sentinel);
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    let is_quoted = |_| {
+        let error = smol::block_on(client.ready(Duration::from_millis(100))).unwrap_err();
+        error.to_string().contains("max number of clients")
+    };
+    assert!((0..30).any(is_quoted));
 }
