@@ -25,7 +25,7 @@ use crate::tls::Tls;
 /// How long a sentinel may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// After the first answer, the client waits this long for the other sentinels.
+/// When half of the sentinels have named a primary, the client waits this long for the others.
 const GRACE: Duration = Duration::from_millis(300);
 
 /// A sentinel that has failed is asked again after this time.
@@ -164,10 +164,10 @@ impl Sentinels {
         let (mut said, mut grace) = (BTreeMap::new(), None);
         poll_fn(|cx| {
             while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
-                if answer.is_ok() && grace.is_none() {
+                said.insert(place, answer);
+                if grace.is_none() && 2 * said.values().flatten().count() >= self.sentinels.len() {
                     grace = Some(runtime.timer(runtime.now() + GRACE));
                 }
-                said.insert(place, answer);
                 if said.len() == self.sentinels.len() {
                     return Poll::Ready(());
                 }

@@ -161,3 +161,17 @@ fn a_sentinel_that_hangs_up_is_quoted() {
     };
     assert!((0..30).any(is_quoted));
 }
+
+/// A new client knows no epoch, so one answer of three is not enough.
+#[test]
+fn a_new_client_waits_for_half_of_the_sentinels() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let (stale, fresh) = (sentinel_of(&old, 1, &plain), sentinel_of(&new, 2, &plain));
+    let far = Proxy::start(fresh.address());
+    far.switch_both(Link::Delay(Duration::from_millis(250)));
+    let (first, others) = (stale.address(), far.address());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={others}&sentinel={others}");
+    smol::block_on(lock_on(&client_of(&url), &new));
+}
