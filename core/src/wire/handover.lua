@@ -22,6 +22,10 @@ refusal = refusal or refuse_token(1)
 local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(ARGV[2])
+  if released == 1 and ARGV[5] == '' and not adopts then
+    -- a full server allows SET only in a script that has already written
+    redis.call('DEL', KEYS[1])
+  end
   redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
   if is_shorter then
     redis.pcall(publish, ARGV[10], 'free')

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "167e53719cce25c3d3d0098a0ba79371550e0ea7",
+    sha: "631271e7f5de4ac2fc45b7c83b5610a9c11d5873",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 
