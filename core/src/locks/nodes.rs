@@ -12,6 +12,7 @@ use crate::nodes::NodeState;
 use crate::nodes::id::NodeId;
 use crate::nodes::problem::Problem;
 use crate::nodes::server_info::ClockSample;
+use crate::owner::Owner;
 use crate::time::Instant;
 use crate::util::slab::Id;
 use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operation};
@@ -145,6 +146,8 @@ impl Locks {
                 let at_risk = self.cx.nodes.info(node).is_some_and(|info| !info.can_kill);
                 let clock = self.cx.nodes.clock(node).filter(|_| at_risk);
                 options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
+                // the mark of a job grants nothing, so a node in quarantine may take it too
+                options.incarnation.take_if(|_| claim.owner == Owner::DONE);
             }
             Instruction::Extend { .. }
             | Instruction::Inspect

@@ -10,7 +10,7 @@ use quorlock_resp::Decoder;
 
 use crate::support::told::{asks_by, free, world};
 use crate::support::wire::{HELLO, Wire, commands, info};
-use crate::support::{Command, Said, World, at, config, held, millis, node, nodes};
+use crate::support::{Command, Said, World, acquired, at, config, held, millis, node, nodes};
 
 /// The words of a single command.
 fn words(bytes: &[u8]) -> Vec<String> {
@@ -337,4 +337,18 @@ fn a_node_that_stalls_may_still_answer() {
     world.answer(0, &command, Said::Done);
     world.answer(2, &command, Said::Done);
     assert!(matches!(world.event(), Event::Acquired(_)));
+}
+
+/// The node may have restarted with its data just before the job ended.
+#[test]
+fn the_mark_of_a_job_needs_no_armed_node() {
+    let mut config = config(1);
+    config.restart_check = RestartCheck::Strict;
+    let (mut world, acquire) = acquiring(&config, facts());
+    let armed = "quorlock:armed".to_owned();
+    assert!(encoded(&world, &acquire).contains(&armed));
+    world.answer(0, &acquire, Said::Done);
+    let lock = acquired(world.event()).lock;
+    let mark = world.finish(lock);
+    assert!(!encoded(&world, &mark).contains(&armed));
 }
