@@ -363,7 +363,7 @@ fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
     world.answer(1, &command, Said::Done);
     world.answer(2, &command, Said::Done);
     assert!(matches!(world.event(), Event::Acquired(_)));
-    world.run_to(200);
+    world.run_to(20);
     let renewal = world.command(Operation::Extend);
     world.answer(0, &renewal, Said::Missing);
     world.answer(1, &renewal, Said::Done);
@@ -395,7 +395,7 @@ fn a_node_with_the_key_of_a_rival_is_asked_again_until_it_is_repaired() {
         world.answer(1, &command, Said::Done);
         world.answer(2, &command, Said::Done);
         world.answer(0, &command, held(TTL));
-        for (due, said) in [(200, held(TTL)), (400, held(TTL)), (800, Said::Missing)] {
+        for (due, said) in [(20, held(TTL)), (40, held(TTL)), (80, Said::Missing)] {
             world.event();
             world.run_to(3_000);
             assert_eq!(world.now, at(due));
