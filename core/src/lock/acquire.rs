@@ -509,6 +509,8 @@ impl Acquisition {
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
         let is_patient = round.contest.rivals.is_empty() && round.freed.is_empty();
         let late = match &self.history {
+            // only the nodes with the detached lock can grant an adoption
+            _ if is_patient && self.request.adopts.is_some() => NodeSet::EMPTY,
             Some(history) if is_patient && cx.now < round.started + SLOW_NODE => {
                 cx.nodes.late_at(cx.now).difference(history.slow)
             }

@@ -181,6 +181,18 @@ fn an_adoption_reaches_a_node_that_connects_late() {
     wait_for_all_nodes(&fleet, &adopted);
 }
 
+/// The first node never got the key, so the worker needs the far one.
+#[test]
+fn a_single_try_with_a_ticket_waits_for_a_slow_node() {
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    let ticket = holder.detach().unwrap();
+    Connection::to(&fleet[0]).call(&["DEL", "job"]);
+    let (worker, _proxy) = client_with_a_far_node(&fleet, 40);
+    let _adopted = block_on(worker.lock("job").ticket(&ticket).try_acquire()).unwrap();
+}
+
 /// One node never got the key, and another one is frozen. The worker must not take its message for a duplicate.
 #[test]
 fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
