@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::time::Instant;
 
 use quorlock_core::event::{Holder, Verdict};
-use quorlock_core::{FencingToken, Owner, Problem, RequestError, Ttl, TtlError};
+use quorlock_core::{FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError};
 
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
@@ -225,11 +225,7 @@ impl Job {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard));
                     };
-                    let mut refusal = self
-                        .request
-                        .refusal(self.now().saturating_duration_since(began))?;
-                    (refusal.problems, refusal.held_here) = (doubt.problems, false);
-                    return Err(AcquireError::Unreachable { refusal });
+                    return Err(self.in_doubt(doubt, began));
                 }
                 Err(error) => error,
             };
@@ -239,6 +235,9 @@ impl Job {
             let waited = self.now().saturating_duration_since(began);
             let left = patience.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
+                if let Some(doubt) = doubt.filter(|_| !refused.is_final()) {
+                    return Err(self.in_doubt(doubt, began));
+                }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
                 }
@@ -254,6 +253,20 @@ impl Job {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
+        }
+    }
+
+    /// The error of a host that does not know whether the job is done, and has waited since `began`.
+    fn in_doubt(&self, doubt: Doubt, began: Instant) -> AcquireError {
+        match self
+            .request
+            .refusal(self.now().saturating_duration_since(began))
+        {
+            Ok(mut refusal) => {
+                (refusal.problems, refusal.held_here) = (doubt.problems, false);
+                AcquireError::Unreachable { refusal }
+            }
+            Err(error) => error.into(),
         }
     }
 
@@ -332,22 +345,26 @@ impl Job {
 struct Doubt {
     /// When the first mark expires, at the earliest.
     marks_end: Instant,
-    /// The nodes that have not answered.
+    /// The nodes that have the mark, and those that have not answered.
     problems: Box<[(String, Problem)]>,
 }
 
 impl Doubt {
     fn of(status: &LockStatus, asked: Instant, needed: usize) -> Option<Self> {
+        let is_mark = |it: &&StoredLock| it.owner.as_deref() == Some(&Owner::DONE.text());
         let answers = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let marks = answers.filter(|it| it.owner.as_deref() == Some(&Owner::DONE.text()));
-        let left = marks.clone().filter_map(|it| it.left).min()?;
-        let silent = status.nodes.iter().filter(|(_, it)| it.is_err());
-        let problems: Box<[_]> = silent
-            .map(|(name, _)| (name.clone(), Problem::Silent))
-            .collect();
+        let left = answers.filter(is_mark).filter_map(|it| it.left).min()?;
+        let problems = status
+            .nodes
+            .iter()
+            .filter_map(|(name, answer)| match answer {
+                Ok(stored) => is_mark(&stored).then(|| (name.clone(), Problem::Marked)),
+                Err(_) => Some((name.clone(), Problem::Silent)),
+            });
+        let problems: Box<[_]> = problems.collect();
         // the server's clock may be faster than ours
         let marks_end = asked.checked_add(left / 16 * 15)?;
-        (marks.count() + problems.len() >= needed).then_some(Self {
+        (problems.len() >= needed).then_some(Self {
             marks_end,
             problems,
         })

@@ -30,6 +30,8 @@ pub enum Problem {
     /// The key of another owner was deleted without a release. That owner may not have noticed yet, so the waiter does not use
     /// the vote of this node.
     KeyDeleted,
+    /// The node has the mark of a finished job.
+    Marked,
     /// The hash slot of the key is moving to another node of the cluster, or the nodes do not agree yet on which of them has it.
     Moving,
     /// The restart check needs `INFO`, but the server refuses it, or its answer lacks something. Contains the reason.
@@ -103,6 +105,7 @@ impl Problem {
             | Self::Disconnected(_)
             | Self::Held(_)
             | Self::KeyDeleted
+            | Self::Marked
             | Self::Moving
             | Self::NothingToAdopt
             | Self::NotNext(_)
@@ -147,6 +150,7 @@ impl fmt::Display for Problem {
             Self::KeyDeleted => {
                 f.write_str("the key was deleted, but its owner may not know that yet")
             }
+            Self::Marked => f.write_str("it has marked the job as done"),
             Self::NothingToAdopt => f.write_str("it does not have the lock of the ticket"),
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
             Self::NeedsScripts(words) => {

@@ -12,10 +12,12 @@ use quorlock_tests::turn;
 
 use crate::support::{Marks, Running, assert_empty, outcome, quorlock_on, run_on, run_script};
 
+/// A job that runs until the test removes its file.
+const UNTIL_TOLD: &str = "touch running; while [ -e running ]; do sleep 0.02; done";
+
 /// Starts a job, freezes `server`, and then lets the job end.
 fn end_job_without(server: &Server, fleet: &Fleet, marks: &Marks, options: &[&str]) -> Running {
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let running = run_script(fleet, marks, options, script);
+    let running = run_script(fleet, marks, options, UNTIL_TOLD);
     marks.wait_for("running");
     server.pause();
     fs::remove_file(marks.path("running")).unwrap();
@@ -334,4 +336,35 @@ fn a_mark_counts_only_if_the_replica_has_it() {
         let outcome = running.finish();
         assert_eq!(outcome.code(), code, "{}", outcome.stderr);
     }
+}
+
+/// The mark replaces the key of the lock, so it needs no more memory.
+#[test]
+fn a_job_is_marked_on_a_server_that_is_full() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--every", "1h"], UNTIL_TOLD);
+    marks.wait_for("running");
+    Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    fs::remove_file(marks.path("running")).unwrap();
+    let job = running.finish();
+    assert_eq!(job.code(), 0, "{}", job.stderr);
+}
+
+#[test]
+fn a_host_says_that_the_job_may_be_done() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let job = || {
+        outcome(run_on(
+            &fleet.urls(),
+            &["--every", "1h", "-w", "1", "key", "true"],
+        ))
+    };
+    assert_eq!(job().code(), 0);
+    fleet[0].kill();
+    Connection::to(&fleet[2]).call(&["DEL", "key"]);
+    let second = job();
+    assert_eq!(second.code(), 69, "{}", second.stderr);
+    assert!(second.stderr.contains("may be done"), "{}", second.stderr);
 }
