@@ -5,7 +5,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use quorlock_tokio::{CommandError, Holder, LockStatus, NodeStatus, Owner, Problem, StoredLock};
+use quorlock_resp::Value;
+use quorlock_tokio::{
+    CommandError, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
+};
 use serde::Serialize;
 
 use crate::args::AskArgs;
@@ -80,6 +83,7 @@ pub(crate) fn status(
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
+        note_refused_writes(&mut nodes, &observer).await;
         let (mut lock, mut is_kept) = (None, false);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
@@ -93,7 +97,7 @@ pub(crate) fn status(
                     ));
                 }
             }
-            note_refusals(&mut nodes, &status);
+            note_refused_reads(&mut nodes, &status);
             if client.is_cluster() {
                 // shows only the primary that has the key
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
@@ -112,21 +116,49 @@ pub(crate) fn status(
                 "the lock was not taken away: its key is not from quorlock, or can't be changed; \
                  if no program needs the key, delete it on each node",
             );
-            return Ok((lines, Exit::UNAVAILABLE));
         }
+        // a node can delete a key even if it does not vote
+        let exit = match (unlock, is_kept) {
+            (false, _) => exit,
+            (true, false) => Exit::SUCCESS,
+            (true, true) => Exit::UNAVAILABLE,
+        };
         Ok((lines, exit))
     })
 }
 
+/// A node does not vote if it refuses all writes: it is full, can't save, or lacks replicas.
+async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
+    /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
+    const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
+    const CODES: [&[u8]; 3] = [b"MISCONF", b"NOREPLICAS", b"OOM"];
+    let refusal = |reply: Value<'_>| {
+        let line = reply.as_error()?;
+        let is_refused = CODES.iter().any(|code| line.starts_with(code));
+        is_refused.then(|| ServerError::new(line))
+    };
+    let answers = observer.ask_all(move |mut node| async move { node.call(&PROBE, refusal).await });
+    for (name, answer) in answers.await {
+        if let Ok(Some(error)) = answer {
+            note_refusal(nodes, &name, error);
+        }
+    }
+}
+
+fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {
+    if let Some(node) = nodes.iter_mut().find(|node| node.name == name) {
+        node.problem.get_or_insert(Problem::Server(error));
+    }
+}
+
 /// A node that refuses to read the key would also refuse to lock it, so it does not vote. A key of another type is no fault of the
 /// node.
-fn note_refusals(nodes: &mut [NodeStatus], status: &LockStatus) {
+fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     for (name, stored) in &status.nodes {
         if let Err(CommandError::Refused(error)) = stored
             && !error.message().starts_with("WRONGTYPE")
-            && let Some(node) = nodes.iter_mut().find(|node| node.name == *name)
         {
-            node.problem.get_or_insert(Problem::Server(error.clone()));
+            note_refusal(nodes, name, error.clone());
         }
     }
 }

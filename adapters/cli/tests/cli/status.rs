@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::connection::{Connection, keys};
+use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::{ports, turn};
 use serde_json::Value;
 
@@ -193,4 +193,29 @@ fn a_node_that_refuses_the_key_does_not_vote_for_it() {
         );
         assert!(!asked.stderr.contains("delete it"), "{}", asked.stderr);
     }
+}
+
+#[test]
+fn a_node_that_refuses_all_writes_does_not_vote() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    Connection::to(&fleet[1]).order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    let told = status(&fleet.urls(), &[]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    for words in ["OOM", "NOREPLICAS", "1 of 3 nodes vote"] {
+        assert!(told.stdout.contains(words), "{}", told.stdout);
+    }
+    assert_eq!(keys(&fleet[2]), [""; 0]);
+}
+
+/// The server has just started, so it is in quarantine.
+#[test]
+fn unlock_needs_no_votes() {
+    let _turn = turn::take();
+    let server = Server::start_young(&Options::new());
+    let arguments = ["--restart-check", "uptime", "key"];
+    let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
+    assert!(told.stdout.contains("0 of 1 nodes vote"), "{}", told.stdout);
+    assert_eq!(told.code(), 0, "{}", told.stderr);
 }
