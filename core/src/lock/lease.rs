@@ -226,10 +226,11 @@ impl Lease {
     }
 
     /// A node has refused our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the
-    /// age of the lock, because the other owner's key may stay for long. A lock that is held only briefly needs no renewal.
+    /// age of the lock, because the other owner's key may stay for long.
     fn renew_early(&mut self, cx: &Context) {
         if self.auto_extend {
             let age = cx.now.duration_since(self.window.from);
+            // 20 ms by default, so that a lock that is held only briefly needs no renewal
             let pause = age.max(cx.config.timing.retry.pause(3));
             self.renew_by(cx.now + pause);
         }

@@ -50,7 +50,7 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 /// clock.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
-/// Stands for the error of a server, which only answers with a number.
+/// A server reports missing replicas by a number. The client reports them by this error.
 const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 
 /// All locks of one client over one group of nodes, for programs with their own Redis client.

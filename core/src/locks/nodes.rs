@@ -19,8 +19,7 @@ use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operati
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
 
-/// On a new connection, the server may be another one, or may have lost keys. So the locks that can't do without this node are
-/// renewed early, which tells their holders of a loss. This is the time from one of these renewals to the next.
+/// The time between the early renewals of two locks, so that not all of them act at once.
 const CHECK_SPACING: Duration = Duration::from_micros(100);
 
 impl Locks {
@@ -47,16 +46,19 @@ impl Locks {
                 commands,
                 ..
             } = &mut self.cx;
+            let former = nodes.incarnation(node);
             let apart = nodes.admit(now, config, node, commands);
-            let mut at = now;
-            for id in self.table.entries.ids() {
-                self.holding(id, |lease, cx| {
-                    let group = cx.group(&lease.keys, cx.nodes.connected);
-                    if !group.suffices_without(node.into()) {
-                        lease.renew_by(at);
+            // A new server may lack our keys. So may the same server, if it was a replica meanwhile; a quorum survives that.
+            let is_replaced = former.is_some() && former != nodes.incarnation(node);
+            // In a cluster, a new primary is another node. A restarted one may have old copies of keys that have moved.
+            if (is_replaced || nodes.members.len() == 1) && !is_cluster {
+                // a renewal repairs the node, or tells the holder that its lock is lost
+                let mut at = now;
+                for id in self.table.entries.ids() {
+                    if self.holding(id, |lease, _| lease.renew_by(at)).is_some() {
                         at += CHECK_SPACING;
                     }
-                });
+                }
             }
             for other in apart.difference(node.into()) {
                 self.on_node_change(other, None);

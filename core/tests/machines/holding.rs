@@ -1,6 +1,6 @@
 //! Tests held locks: renewals, repairs, extensions and losses.
 
-use quorlock_core::commands::Operation;
+use quorlock_core::commands::{Operation, RunId, ServerInfo};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::{
     AcquireRequest, Event, ExtendRequestError, LockId, Problem, Ttl, TtlError, Wait,
@@ -1066,5 +1066,26 @@ fn a_lock_is_renewed_at_once_on_a_new_connection_to_its_only_node() {
     world.down(0);
     world.ready(0);
     world.set.handle_timeout(world.now);
+    world.command(Operation::Extend);
+}
+
+/// Otherwise, the restart of a second node within a third of the lease would cost the lock.
+#[test]
+fn a_lock_is_renewed_at_once_after_the_restart_of_one_of_its_nodes() {
+    let mut world = World::new(3);
+    let start = |world: &mut World, run| {
+        let info = ServerInfo {
+            run_id: RunId::new(&[run; 40]),
+            ..ServerInfo::default()
+        };
+        world.down(2);
+        world.ready_with(2, info);
+        world.set.handle_timeout(world.now);
+    };
+    start(&mut world, b'a');
+    world.hold();
+    start(&mut world, b'a');
+    world.no_command();
+    start(&mut world, b'b');
     world.command(Operation::Extend);
 }
