@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn};
+use quorlock_driver::{AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Ticket};
 use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
@@ -181,16 +181,33 @@ fn an_adoption_reaches_a_node_that_connects_late() {
     wait_for_all_nodes(&fleet, &adopted);
 }
 
-/// The first node never got the key, so the worker needs the far one.
-#[test]
-fn a_single_try_with_a_ticket_waits_for_a_slow_node() {
+/// Three nodes, and a ticket whose key is missing on the first one. So a worker needs both of the others.
+fn ticket_without_first_node() -> (Fleet, Ticket) {
     let fleet = Fleet::start(3);
     let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
     wait_for_all_nodes(&fleet, &holder);
     let ticket = holder.detach().unwrap();
     Connection::to(&fleet[0]).call(&["DEL", "job"]);
+    (fleet, ticket)
+}
+
+#[test]
+fn a_single_try_with_a_ticket_waits_for_a_slow_node() {
+    let (fleet, ticket) = ticket_without_first_node();
     let (worker, _proxy) = client_with_a_far_node(&fleet, 40);
     let _adopted = block_on(worker.lock("job").ticket(&ticket).try_acquire()).unwrap();
+}
+
+#[test]
+fn a_single_try_with_a_ticket_does_not_wait_long_for_a_frozen_node() {
+    let (fleet, ticket) = ticket_without_first_node();
+    fleet[2].pause();
+    let adoption = client(&fleet).lock("job").ticket(&ticket);
+    let error = block_on(adoption.try_acquire()).unwrap_err();
+    assert!(
+        error.refusal().unwrap().waited < Duration::from_secs(3),
+        "{error}"
+    );
 }
 
 /// One node never got the key, and another one is frozen. The worker must not take its message for a duplicate.
