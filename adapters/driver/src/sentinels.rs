@@ -19,7 +19,7 @@ use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, connect};
-use crate::runtime::{Runtime, Stream, within};
+use crate::runtime::{Alarm, Runtime, Stream, within};
 use crate::tls::Tls;
 
 /// How long a sentinel may take to answer.
@@ -27,6 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// When half of the sentinels have named a primary, the client waits this long for the others.
 const GRACE: Duration = Duration::from_millis(300);
+
+/// When a majority has named the same primary, the client waits only this long. A failover that an operator has ordered may be known to a single sentinel at first.
+const SHORT_GRACE: Duration = Duration::from_millis(50);
 
 /// A sentinel that has failed is asked again after this time.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -155,26 +158,30 @@ impl Sentinels {
         })
     }
 
-    /// Collects answers until all sentinels have answered or failed, or [`GRACE`] is over.
+    /// Collects answers until all sentinels have answered or failed, or the client need not wait for the others.
     async fn first_answers(
         &self,
         runtime: &dyn Runtime,
         answers: &mut Answers,
     ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
-        let (mut said, mut grace) = (BTreeMap::new(), None);
+        let count = self.sentinels.len();
+        let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
+        let mut deadline: Option<Instant> = None;
         poll_fn(|cx| {
             while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
                 said.insert(place, answer);
-                if grace.is_none() && 2 * said.values().flatten().count() >= self.sentinels.len() {
-                    grace = Some(runtime.timer(runtime.now() + GRACE));
-                }
-                if said.len() == self.sentinels.len() {
+                if said.len() == count {
                     return Poll::Ready(());
                 }
+                let named: Vec<&NamedPrimary> = said.values().flatten().collect();
+                if 2 * named.len() >= count {
+                    let agree =
+                        2 * named.len() > count && named.iter().all(|it| named.first() == Some(it));
+                    let end = runtime.now() + if agree { SHORT_GRACE } else { GRACE };
+                    deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
+                }
             }
-            grace
-                .as_mut()
-                .map_or(Poll::Pending, |timer| timer.as_mut().poll(cx))
+            deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
         })
         .await;
         said
@@ -203,7 +210,7 @@ struct SentinelListener {
     runtime: Arc<dyn Runtime>,
     newest: NewestPrimary,
     address: Address,
-    /// With the primary that the sentinel has named on it.
+    /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
     must_pause: bool,
 }

@@ -128,25 +128,37 @@ fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
     assert!(began.elapsed() < lease / 6, "{:?}", began.elapsed());
 }
 
-/// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
-#[test]
-fn a_client_remembers_the_highest_epoch() {
+/// Calls `test` with a client and the new primary. The first sentinel has missed the failover. The `others` know of it, but
+/// need half a second to answer.
+fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server)) {
     let _turn = turn::take();
     let plain = Options::new();
     let [old, new] = [(); 2].map(|()| Server::start(&plain));
     let (stale, fresh) = (sentinel_of(&old, 1, &plain), sentinel_of(&new, 2, &plain));
     let far = Proxy::start(fresh.address());
     far.switch_both(Link::Delay(Duration::from_millis(250)));
-    let (first, second) = (stale.address(), far.address());
-    let client = client_of(&format!(
-        "redis+sentinel://{first}/orders?sentinel={second}"
-    ));
-    let is_on_new = |_| {
-        let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
-        thread::sleep(Duration::from_millis(50));
-        keys(&new) == [KEY]
-    };
-    assert!((0..100).any(is_on_new));
+    let others = vec![format!("sentinel={}", far.address()); others].join("&");
+    let url = format!("redis+sentinel://{}/orders?{others}", stale.address());
+    test(client_of(&url), &new);
+}
+
+/// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
+#[test]
+fn a_client_remembers_the_highest_epoch() {
+    with_far_sentinels(1, |client, new| {
+        let is_on_new = |_| {
+            let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+            thread::sleep(Duration::from_millis(50));
+            keys(new) == [KEY]
+        };
+        assert!((0..100).any(is_on_new));
+    });
+}
+
+/// A new client knows no epoch, so one answer of three is not enough.
+#[test]
+fn a_new_client_waits_for_half_of_the_sentinels() {
+    with_far_sentinels(2, |client, new| smol::block_on(lock_on(&client, new)));
 }
 
 #[test]
@@ -160,18 +172,4 @@ fn a_sentinel_that_hangs_up_is_quoted() {
         error.to_string().contains("max number of clients")
     };
     assert!((0..30).any(is_quoted));
-}
-
-/// A new client knows no epoch, so one answer of three is not enough.
-#[test]
-fn a_new_client_waits_for_half_of_the_sentinels() {
-    let _turn = turn::take();
-    let plain = Options::new();
-    let [old, new] = [(); 2].map(|()| Server::start(&plain));
-    let (stale, fresh) = (sentinel_of(&old, 1, &plain), sentinel_of(&new, 2, &plain));
-    let far = Proxy::start(fresh.address());
-    far.switch_both(Link::Delay(Duration::from_millis(250)));
-    let (first, others) = (stale.address(), far.address());
-    let url = format!("redis+sentinel://{first}/orders?sentinel={others}&sentinel={others}");
-    smol::block_on(lock_on(&client_of(&url), &new));
 }

@@ -55,8 +55,8 @@ fn a_frozen_sentinel_does_not_hide_the_locks() {
     watched.sentinels[0].pause();
     let all = watched.url();
     let (two, _) = all.rsplit_once('&').unwrap();
-    for url in [&all, two] {
-        let listed = outcome(quorlock_on("list", &[url.to_owned()], &[]));
+    for (url, wait) in [(&*all, "1s"), (two, "2s")] {
+        let listed = outcome(quorlock_on("list", &[url.to_owned()], &["--wait", wait]));
         assert_eq!(listed.code(), 0, "{url}: {}", listed.stderr);
     }
 }
