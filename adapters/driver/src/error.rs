@@ -249,7 +249,8 @@ impl Refusal {
     /// If enough nodes answer, a quarantine is the reason, and not the network.
     fn why_unreachable(&self) -> String {
         if self.problems.iter().any(|(_, it)| *it == Problem::Marked) {
-            return "the job may be done, but the nodes that would know do not answer".to_owned();
+            return "the job may be done, but too few nodes have answered in time to know that"
+                .to_owned();
         }
         let mut quarantines: Vec<Duration> = Vec::new();
         for (_, problem) in &self.problems {

@@ -6,7 +6,9 @@ use core::time::Duration;
 use std::time::Instant;
 
 use quorlock_core::event::{Holder, Verdict};
-use quorlock_core::{FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError};
+use quorlock_core::{
+    CommandError, FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
+};
 
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
@@ -197,7 +199,8 @@ impl Job {
     /// which does the rest as well.
     ///
     /// # Errors
-    /// See [`AcquireError`].
+    /// See [`AcquireError`]. It is [`Unreachable`](AcquireError::Unreachable) if some nodes have the mark of the job, and too few
+    /// others answer to know whether the job is done.
     pub async fn acquire_within(&self, patience: Duration) -> Result<JobTurn, AcquireError> {
         if self.done_for > Ttl::MAX.as_duration() {
             return Err(AcquireError::BadRequest {
@@ -235,7 +238,9 @@ impl Job {
             let waited = self.now().saturating_duration_since(began);
             let left = patience.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
-                if let Some(doubt) = doubt.filter(|_| !refused.is_final()) {
+                if let Some(doubt) =
+                    doubt.filter(|it| self.now() < it.marks_end && !refused.is_final())
+                {
                     return Err(self.in_doubt(doubt, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
@@ -359,6 +364,7 @@ impl Doubt {
             .iter()
             .filter_map(|(name, answer)| match answer {
                 Ok(stored) => is_mark(&stored).then(|| (name.clone(), Problem::Marked)),
+                Err(CommandError::NotSent(problem)) => Some((name.clone(), problem.clone())),
                 Err(_) => Some((name.clone(), Problem::Silent)),
             });
         let problems: Box<[_]> = problems.collect();

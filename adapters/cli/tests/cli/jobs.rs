@@ -366,5 +366,9 @@ fn a_host_says_that_the_job_may_be_done() {
     Connection::to(&fleet[2]).call(&["DEL", "key"]);
     let second = job();
     assert_eq!(second.code(), 69, "{}", second.stderr);
-    assert!(second.stderr.contains("may be done"), "{}", second.stderr);
+    let error = second.stderr.lines().last().unwrap();
+    assert!(
+        error.contains("may be done") && error.contains("not connected"),
+        "{error}"
+    );
 }
