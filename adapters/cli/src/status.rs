@@ -10,6 +10,7 @@ use quorlock_tokio::{
     CommandError, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
 };
 use serde::Serialize;
+use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
 use crate::client::block_on;
@@ -80,10 +81,10 @@ pub(crate) fn status(
         None => NodeGroup::of_all_keys(&args.nodes)?,
     };
     block_on(async {
+        let began = Instant::now();
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
-        note_refused_writes(&mut nodes, &observer).await;
         let (mut lock, mut is_kept) = (None, false);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
@@ -103,6 +104,11 @@ pub(crate) fn status(
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
             }
             lock = Some((observer.line(key, &status).await, status));
+        }
+        if !unlock {
+            // if this takes too long, the nodes count as the client knows them
+            let left = (args.wait / 8 * 7).saturating_sub(began.elapsed());
+            let _ = timeout(left, note_refused_writes(&mut nodes, &observer)).await;
         }
         let votes_needed = if client.is_cluster() && lock.is_none() {
             // all primaries must vote, and the client must know one for each slot

@@ -219,3 +219,14 @@ fn unlock_needs_no_votes() {
     assert!(told.stdout.contains("0 of 1 nodes vote"), "{}", told.stdout);
     assert_eq!(told.code(), 0, "{}", told.stderr);
 }
+
+#[test]
+fn unlock_says_why_it_fails_on_a_full_server() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["SET", "key", "not ours"]);
+    Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    assert_eq!(told.code(), 69);
+    assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
+}
