@@ -20,7 +20,7 @@ use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
 
 /// The time between the early renewals of two locks, so that not all of them act at once.
-const CHECK_SPACING: Duration = Duration::from_micros(100);
+const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 
 impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
@@ -46,17 +46,15 @@ impl Locks {
                 commands,
                 ..
             } = &mut self.cx;
-            let former = nodes.incarnation(node);
-            let apart = nodes.admit(now, config, node, commands);
+            let (apart, is_replaced) = nodes.admit(now, config, node, commands);
             // A new server may lack our keys. So may the same server, if it was a replica meanwhile; a quorum survives that.
-            let is_replaced = former.is_some() && former != nodes.incarnation(node);
             // In a cluster, a new primary is another node. A restarted one may have old copies of keys that have moved.
             if (is_replaced || nodes.members.len() == 1) && !is_cluster {
                 // a renewal repairs the node, or tells the holder that its lock is lost
                 let mut at = now;
                 for id in self.table.entries.ids() {
                     if self.holding(id, |lease, _| lease.renew_by(at)).is_some() {
-                        at += CHECK_SPACING;
+                        at += RENEWAL_SPACING;
                     }
                 }
             }

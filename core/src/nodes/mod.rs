@@ -280,11 +280,6 @@ impl Nodes {
         self.entries.get(node.index())?.info.as_ref()
     }
 
-    /// The incarnation of the server on the last connection.
-    pub(crate) fn incarnation(&self, node: NodeId) -> Option<RunId> {
-        self.entries.get(node.index())?.incarnation
-    }
-
     /// Notes the answer of a node to a renewal or a release.
     pub(crate) fn note_error(&mut self, node: NodeId, error: Option<&CommandError>) {
         let error = error.and_then(CommandError::server);

@@ -36,16 +36,16 @@ impl NodeOptions {
 
 impl Nodes {
     /// Decides whether the node of a new connection may vote. Returns nodes that do not vote any more, because this node has
-    /// shown that their clocks are wrong.
+    /// shown that their clocks are wrong. Also returns whether the server has restarted, or another one has replaced it.
     pub(crate) fn admit(
         &mut self,
         now: Instant,
         config: &Config,
         node: NodeId,
         commands: &mut VecDeque<Command>,
-    ) -> NodeSet {
+    ) -> (NodeSet, bool) {
         let Some(info) = self.info(node).cloned() else {
-            return NodeSet::EMPTY;
+            return (NodeSet::EMPTY, false);
         };
         let check = config.restart_check;
         let is_strict = check == RestartCheck::Strict;
@@ -81,7 +81,7 @@ impl Nodes {
                 changed.insert(node);
             }
         }
-        changed
+        (changed, replaced.is_some())
     }
 
     /// Lets a node vote if its server can't have lost locks that are still held.
