@@ -137,11 +137,14 @@ impl Scanner {
     /// Reads a frame that is an integer, a simple string or an error. It does not write to the tape.
     #[inline]
     pub(crate) fn one_line(&mut self, input: &[u8]) -> Option<Usual> {
+        if !self.fresh {
+            return None;
+        }
         let head = word::load_at(input, 0);
         let line = match word::first(head) {
-            b':' if self.fresh => usual::integer(head, input, 0),
-            b'+' if self.fresh => usual::line(Tag::Simple, head, input, 0),
-            b'-' if self.fresh => usual::line(Tag::Error, head, input, 0),
+            b':' => usual::integer(head, input, 0),
+            b'+' => usual::line(Tag::Simple, head, input, 0),
+            b'-' => usual::line(Tag::Error, head, input, 0),
             _ => None,
         }?;
         self.examine(line.len);
