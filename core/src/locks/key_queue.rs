@@ -146,7 +146,7 @@ impl KeyQueues {
     pub(super) fn leave(&mut self, locks: &mut Table, cx: &Context, id: Id) -> Option<Id> {
         let queue_id = locks.set_queue(id, None);
         let queue = self.queues.get_mut(queue_id?)?;
-        if let Some(acquisition) = locks.acquisition(id) {
+        if let Some(acquisition) = locks.get(id).acquisition {
             if let State::Queued(place) = acquisition.state {
                 queue.remove(place);
                 self.tidy(locks, cx, queue_id?);

@@ -190,7 +190,7 @@ impl Locks {
     pub fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
-        self.table.lease(lock.0).ok_or(UnknownLock)?;
+        self.table.get(lock.0).lease.ok_or(UnknownLock)?;
         self.end(lock.0, true, None);
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Locks {
     ) -> Result<(), UnknownLock> {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
-        let lease = self.table.lease(lock.0).ok_or(UnknownLock)?;
+        let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
         if !lease.is_held || lease.keys.are_several() {
             return self.release(now, lock);
         }
@@ -229,7 +229,7 @@ impl Locks {
     pub fn detach(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
-        let held = self.table.lease(lock.0).filter(|lease| lease.is_held);
+        let held = self.table.get(lock.0).lease.filter(|lease| lease.is_held);
         held.ok_or(UnknownLock)?;
         if let Some(queue) = self.forget(lock.0) {
             self.call_next(queue, None);
@@ -475,7 +475,7 @@ impl Locks {
     /// Whether a lock waits because another lock of this client wants or holds its key.
     #[must_use]
     pub fn is_queued(&self, lock: LockId) -> bool {
-        let lock = self.table.acquisition(lock.0);
+        let lock = self.table.get(lock.0).acquisition;
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
@@ -485,7 +485,7 @@ impl Locks {
         keys.iter().any(|key| {
             let queue = self.queues.find(key).and_then(|id| self.queues.get(id));
             let front = queue.map_or_else(|| self.table.alone_with(key), |queue| queue.front);
-            front.is_some_and(|front| self.table.lease(front).is_some())
+            front.is_some_and(|front| self.table.get(front).lease.is_some())
         })
     }
 
@@ -551,10 +551,7 @@ impl Locks {
             }
             Next::FailQueued(reason) => self.fail_queued(id, reason),
             Next::Granted(validity) => {
-                let lock = self.table.acquisition(id);
-                if lock.is_some_and(|lock| !lock.subscriptions.is_empty()) {
-                    self.queues.unsubscribe(&mut self.table, &self.cx, id);
-                }
+                self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 if let Some((queue, contention)) = self.table.grant(id, &mut self.cx, validity) {
                     self.queues
                         .on_granted(&self.table, &self.cx, queue, contention);
@@ -597,20 +594,15 @@ impl Locks {
 
     /// Removes a lock. If it was at the front of a queue, returns the queue.
     fn forget(&mut self, id: Id) -> Option<Id> {
-        let (keys, places) = if let Some(lease) = self.table.lease(id) {
-            (&lease.keys, lease.places.as_deref())
-        } else {
-            self.queues.unsubscribe(&mut self.table, &self.cx, id);
-            let acquisition = self.table.acquisition(id)?;
-            (&acquisition.request.keys, acquisition.places.as_ref())
-        };
-        if let Some(places) = places
+        self.queues.unsubscribe(&mut self.table, &self.cx, id);
+        let lock = self.table.get(id);
+        if let Some((keys, places)) = lock.keys().zip(lock.places())
             && let Some(release) =
                 PendingRelease::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
         {
             self.cx.start_release(release);
         }
-        let queue = self.table.queue(id);
+        let queue = lock.queue;
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
         self.table.remove(id);
         self.cx.renewals.forget(id.index());
@@ -619,7 +611,7 @@ impl Locks {
 
     /// Renews a lease now, or when the nodes have answered other renewals. Returns false if it has to wait.
     fn renew_in_turn(&mut self, id: Id) -> bool {
-        let Some(lease) = self.table.lease(id) else {
+        let Some(lease) = self.table.get(id).lease else {
             return true;
         };
         let group = self.cx.group(&lease.keys, self.cx.nodes.connected);

@@ -36,7 +36,7 @@ const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(5);
 impl KeyQueues {
     /// Subscribes a lock to the releases of its keys. Returns true if some of them are new.
     pub(super) fn subscribe(&mut self, locks: &mut Table, cx: &mut Context, lock_id: Id) -> bool {
-        let Some(lock) = locks.acquisition(lock_id) else {
+        let Some(lock) = locks.get(lock_id).acquisition else {
             return false;
         };
         let keys = lock.request.keys.clone();
@@ -68,6 +68,10 @@ impl KeyQueues {
 
     /// A lock of several keys does not need the messages about them any more.
     pub(super) fn unsubscribe(&mut self, locks: &mut Table, cx: &Context, lock: Id) {
+        let found = locks.get(lock).acquisition;
+        if found.is_none_or(|it| it.subscriptions.is_empty()) {
+            return;
+        }
         let queues = locks.acquiring(lock, |lock| core::mem::take(&mut lock.subscriptions));
         for id in queues.unwrap_or_default() {
             if let Some(queue) = self.get_mut(id) {
@@ -118,7 +122,7 @@ impl KeyQueues {
 
     /// Notes in a lock which nodes report every release of its keys.
     fn update_pushed_by(&self, locks: &mut Table, lock: Id) {
-        let own = locks.queue(lock);
+        let own = locks.get(lock).queue;
         locks.acquiring(lock, |lock| {
             let queues = own.iter().chain(&lock.subscriptions);
             let is_complete = queues.clone().count() >= lock.request.keys.len();
@@ -201,7 +205,7 @@ impl KeyQueues {
         let Some(queue) = self.get(id) else {
             return false;
         };
-        let front = queue.front.and_then(|front| locks.acquisition(front));
+        let front = queue.front.and_then(|front| locks.get(front).acquisition);
         front.is_some() || queue.has_waiters()
     }
 }

@@ -8,6 +8,7 @@ use crate::keys::{Keys, crc16};
 use crate::lock::acquire::Acquisition;
 use crate::lock::contention::Contention;
 use crate::lock::context::{Context, Validity};
+use crate::lock::fairness::Places;
 use crate::lock::lease::Lease;
 use crate::request::AcquireRequest;
 use crate::util::slab::{Id, Slab};
@@ -37,6 +38,8 @@ pub(super) struct TableEntry {
 enum Stage {
     /// With its name in [`Table::acquisitions`].
     Acquiring(Id),
+    /// [`Table::change`] removes the entry.
+    Ended,
     Granted(Lease),
 }
 
@@ -65,6 +68,30 @@ pub(super) enum Lock<'a> {
     Held(&'a mut Lease),
     /// The caller knows of the loss, but has not released the lock yet.
     Lost(&'a mut Lease),
+}
+
+/// What [`Table::get`] has found. All fields are `None` if the lock has ended.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LockView<'a> {
+    /// Set until the lock is granted.
+    pub(super) acquisition: Option<&'a Acquisition>,
+    /// Set if the lock is held or lost.
+    pub(super) lease: Option<&'a Lease>,
+    /// Its key queue, if it is in one.
+    pub(super) queue: Option<Id>,
+}
+
+impl<'a> LockView<'a> {
+    pub(super) fn keys(self) -> Option<&'a Keys> {
+        let wanted = self.acquisition.map(|it| &it.request.keys);
+        wanted.or(self.lease.map(|it| &it.keys))
+    }
+
+    /// Its places in the fair queues of the nodes.
+    pub(super) fn places(self) -> Option<&'a Places> {
+        let waiting = self.acquisition.and_then(|it| it.places.as_ref());
+        waiting.or(self.lease.and_then(|it| it.places.as_deref()))
+    }
 }
 
 impl Table {
@@ -105,6 +132,20 @@ impl Table {
         (id, position != Position::Outside)
     }
 
+    /// Finds a lock to read it.
+    pub(super) fn get(&self, id: Id) -> LockView<'_> {
+        let mut view = LockView::default();
+        if let Some(entry) = self.entries.get(id) {
+            view.queue = entry.position.queue();
+            match &entry.stage {
+                Stage::Acquiring(name) => view.acquisition = self.acquisitions.get(*name),
+                Stage::Ended => {}
+                Stage::Granted(lease) => view.lease = Some(lease),
+            }
+        }
+        view
+    }
+
     /// Finds a lock and changes it, and then sets its timer. `None` if the lock has ended. Each change of a lock goes through
     /// this function, so its timer is always right.
     fn change<T>(
@@ -116,6 +157,12 @@ impl Table {
         let result = act(entry, &mut self.acquisitions);
         let deadline = match &entry.stage {
             Stage::Acquiring(name) => self.acquisitions.get(*name)?.next_deadline(),
+            Stage::Ended => {
+                let position = entry.position;
+                self.entries.remove(id);
+                self.leave(position);
+                return result;
+            }
             Stage::Granted(lease) => lease.next_deadline(),
         };
         self.entries.set_timer(id, deadline);
@@ -127,6 +174,7 @@ impl Table {
         self.change(id, |entry, acquisitions| {
             Some(act(match &mut entry.stage {
                 Stage::Acquiring(name) => Lock::Acquiring(acquisitions.get_mut(*name)?),
+                Stage::Ended => return None,
                 Stage::Granted(lease) if lease.is_held => Lock::Held(lease),
                 Stage::Granted(lease) => Lock::Lost(lease),
             }))
@@ -143,22 +191,6 @@ impl Table {
             Lock::Acquiring(acquisition) => Some(act(acquisition)),
             Lock::Held(_) | Lock::Lost(_) => None,
         })?
-    }
-
-    /// The acquisition of a lock that is not granted yet.
-    pub(super) fn acquisition(&self, id: Id) -> Option<&Acquisition> {
-        match self.entries.get(id)?.stage {
-            Stage::Acquiring(name) => self.acquisitions.get(name),
-            Stage::Granted(_) => None,
-        }
-    }
-
-    /// The lease of a lock that is held or lost.
-    pub(super) fn lease(&self, id: Id) -> Option<&Lease> {
-        match &self.entries.get(id)?.stage {
-            Stage::Acquiring(_) => None,
-            Stage::Granted(lease) => Some(lease),
-        }
     }
 
     /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, and what the lock has
@@ -182,28 +214,20 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, id: Id) {
-        if let Some(entry) = self.entries.remove(id) {
-            self.leave(entry.position);
+        self.change(id, |entry, acquisitions| {
             if let Stage::Acquiring(name) = entry.stage {
-                self.acquisitions.remove(name);
+                acquisitions.remove(name);
             }
-        }
+            entry.stage = Stage::Ended;
+            Some(())
+        });
     }
 
     /// The lock that is alone with this key.
     pub(super) fn alone_with(&self, key: &[u8]) -> Option<Id> {
         let [high, low] = crc16(0, key).to_be_bytes();
         let (_, id) = *self.alone.get(&high)?.iter().find(|(it, _)| *it == low)?;
-        let keys: &Keys = match self.lease(id) {
-            Some(lease) => &lease.keys,
-            None => &self.acquisition(id)?.request.keys,
-        };
-        (keys.first() == key).then_some(id)
-    }
-
-    /// The key queue of a lock.
-    pub(super) fn queue(&self, id: Id) -> Option<Id> {
-        self.entries.get(id)?.position.queue()
+        (self.get(id).keys()?.first() == key).then_some(id)
     }
 
     /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more. Returns its former queue.

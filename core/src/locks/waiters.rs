@@ -17,7 +17,7 @@ impl Locks {
     /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same key. A single try
     /// never waits, and asks the nodes on its own.
     pub(super) fn join_queue(&mut self, id: Id) {
-        let Some(lock) = self.table.acquisition(id) else {
+        let Some(lock) = self.table.get(id).acquisition else {
             return;
         };
         let keys = lock.request.keys.clone();
@@ -107,17 +107,14 @@ impl Locks {
 
     /// Fails a lock that never had a round. Without a `reason`, reports what holds up the front of its queue.
     pub(super) fn fail_queued(&mut self, id: Id, reason: Option<AcquireFailure>) {
-        let Some(lock) = self.table.acquisition(id) else {
+        let found = self.table.get(id);
+        let Some(lock) = found.acquisition else {
             return;
         };
-        let front = self
-            .table
-            .queue(id)
-            .and_then(|queue| self.queues.get(queue)?.front);
-        let obstacles = front.and_then(|front| match self.table.lease(front) {
-            Some(lease) => Some(lease.obstacles(self.cx.now)),
-            None => Some(self.table.acquisition(front)?.obstacles(&self.cx)),
-        });
+        let front = found.queue.and_then(|queue| self.queues.get(queue)?.front);
+        let front = front.map(|id| self.table.get(id)).unwrap_or_default();
+        let holder = front.lease.map(|it| it.obstacles(self.cx.now));
+        let obstacles = holder.or_else(|| Some(front.acquisition?.obstacles(&self.cx)));
         let (known, problems) = obstacles.unwrap_or_default();
         let failed = AcquireFailed {
             lock: LockId(id),
