@@ -56,8 +56,6 @@ pub(crate) struct Lease {
     confirmed: NodeSet,
     /// Nodes that were asked by script after a plain command had failed. They may have taken the lock the first time.
     asked_again: NodeSet,
-    /// The votes that make a quorum.
-    needed: usize,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
     keys_end: Instant,
     /// The end of the longest lease that the caller has asked for. Unlike `keys_end`, it does not move while a shorter one is
@@ -71,15 +69,11 @@ pub(crate) struct Lease {
     renewing: NodeSet,
     /// Another renewal was requested while one was open.
     renew_again: bool,
-    /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
-    reloaded: NodeSet,
     /// How many renewals have failed in a row.
     failures: u32,
-    /// Nodes that got the key back since the last renewal.
-    repaired: NodeSet,
 }
 
-/// The votes of one renewal.
+/// The votes of one renewal, and the repairs that follow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Renewal {
     /// The nodes that vote, and how many of them must renew the lease.
@@ -102,6 +96,10 @@ struct Renewal {
     reloaded: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
     asked_later: NodeSet,
+    /// Nodes that got the key back since the last renewal that succeeded.
+    repaired: NodeSet,
+    /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
+    reloaded_to_repair: NodeSet,
 }
 
 /// What a node answers to a renewal.
@@ -128,6 +126,8 @@ impl Renewal {
             failed: group.voters.difference(connected),
             reloaded: NodeSet::EMPTY,
             asked_later: NodeSet::EMPTY,
+            repaired: NodeSet::EMPTY,
+            reloaded_to_repair: NodeSet::EMPTY,
         }
     }
 
@@ -208,16 +208,13 @@ impl Lease {
             missing: round.group.voters.difference(round.may_hold()),
             confirmed: round.granted,
             asked_again: round.asked_again,
-            needed: round.group.needed,
             keys_end: cx.keys_end(ttl),
             wanted_until: cx.keys_end(ttl),
             renew_at,
             renewal: None,
             renewing: NodeSet::EMPTY,
             renew_again: false,
-            reloaded: NodeSet::EMPTY,
             failures: 0,
-            repaired: NodeSet::EMPTY,
         };
         if !round.refused.is_empty() {
             lease.renew_early(cx);
@@ -295,13 +292,13 @@ impl Lease {
     }
 
     /// The release of the lock. `report_by` is the time until which the caller waits for the verdict, if it does.
-    pub(crate) fn release(&mut self, report_by: Option<Instant>) -> PendingRelease {
+    pub(crate) fn release(&mut self, cx: &Context, report_by: Option<Instant>) -> PendingRelease {
         let ends = (self.keys_end, self.window);
         let mut release = PendingRelease::new(
             self.keys.clone(),
             self.owner,
             self.may_hold,
-            self.needed,
+            cx.group(&self.keys, self.may_hold).needed,
             ends,
         );
         release.held = self.confirmed;
@@ -361,6 +358,10 @@ impl Lease {
         let to = group.voters.intersection(connected);
         let mut renewal = Renewal::new(cx.now, ttl, group, connected);
         renewal.asked_later = to.intersection(self.renewing);
+        renewal.repaired = self
+            .renewal
+            .as_ref()
+            .map_or(NodeSet::EMPTY, |it| it.repaired);
         if cx.topology.is_cluster() {
             // a slot may come back to a node, and brings the key along
             self.missing = NodeSet::EMPTY;
@@ -502,7 +503,12 @@ impl Lease {
             Decision::Won if validity.is_some() => Decision::Won,
             Decision::Lost | Decision::Won => Decision::Lost,
         };
-        let renewal = *renewal;
+        let decided = *renewal;
+        if decided.outcome == Decision::Won {
+            // the event below reports these repairs
+            renewal.repaired = NodeSet::EMPTY;
+        }
+        let renewal = decided;
         self.renew_at = Instant::NEVER;
         if let (Decision::Won, Some(validity)) = (renewal.outcome, validity) {
             self.valid_until = self.valid_until.max(validity.until);
@@ -519,7 +525,7 @@ impl Lease {
                 user_data,
                 valid_until: self.valid_until,
                 extended: renewal.renewed,
-                repaired: core::mem::take(&mut self.repaired),
+                repaired: renewal.repaired,
             }));
             self.repair(cx, renewal.missing);
             return;
@@ -573,7 +579,6 @@ impl Lease {
         let nodes = nodes.intersection(cx.nodes.voting);
         self.may_hold = self.may_hold.union(nodes);
         self.missing = self.missing.difference(nodes);
-        self.reloaded = self.reloaded.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
         self.ask_to_repair(cx, nodes, false);
     }
@@ -595,16 +600,17 @@ impl Lease {
         node: NodeId,
         answer: &Result<AcquireReply, CommandError>,
     ) {
-        if answer.as_ref().is_err_and(CommandError::wants_script) && self.reloaded.insert(node) {
-            self.ask_to_repair(cx, node.into(), true);
-            return;
+        if let Some(renewal) = &mut self.renewal {
+            let wants_script = answer.as_ref().is_err_and(CommandError::wants_script);
+            if wants_script && renewal.reloaded_to_repair.insert(node) {
+                return self.ask_to_repair(cx, node.into(), true);
+            }
+            if *answer == Ok(AcquireReply::Granted) {
+                renewal.repaired.insert(node);
+            }
         }
         match answer {
-            Ok(AcquireReply::Granted) => {
-                self.repaired.insert(node);
-                self.confirmed.insert(node);
-            }
-            Ok(AcquireReply::TooFewReplicas { .. }) => {
+            Ok(AcquireReply::Granted | AcquireReply::TooFewReplicas { .. }) => {
                 self.confirmed.insert(node);
             }
             Ok(AcquireReply::HeldByOther(_)) => {

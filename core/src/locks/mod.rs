@@ -574,7 +574,9 @@ impl Locks {
         let report_by = report.then(|| self.cx.now + self.cx.config.timing.release_timeout);
         let ended = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => (acquisition.cancel(&self.cx), false),
-            Lock::Held(lease) | Lock::Lost(lease) => (Some(lease.release(report_by)), true),
+            Lock::Held(lease) | Lock::Lost(lease) => {
+                (Some(lease.release(&self.cx, report_by)), true)
+            }
         });
         let queue = self.forget(id);
         if let Some((Some(mut release), was_granted)) = ended {

@@ -31,10 +31,6 @@ pub(super) struct TableEntry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a box would cost an allocation for each lock"
-)]
 enum Stage {
     /// With its name in [`Table::acquisitions`].
     Acquiring(Id),
