@@ -7,7 +7,7 @@ use std::thread;
 use quorlock_tests::servers::Fleet;
 
 use crate::figures::table;
-use crate::subject::Subject;
+use crate::subject::{Held, Subject};
 
 const LOCKS: usize = 10_000;
 
@@ -38,13 +38,18 @@ pub(crate) fn hold(subject: Subject, urls: &[String]) {
     let (runtime, locks) = subject.start(urls);
     runtime.block_on(async {
         let before = resident();
-        let mut held = Vec::with_capacity(LOCKS);
+        // a list for each library, because `Held` has room for the larger guard
+        let (mut ours, mut others) = (Vec::with_capacity(LOCKS), Vec::with_capacity(LOCKS));
         for lock in 0..LOCKS {
-            held.push(locks.acquire(&format!("held:{lock}")).await);
+            match locks.acquire(&format!("held:{lock}")).await {
+                Held::Quorlock(guard) => ours.push(guard),
+                Held::Rslock(guard) => others.push(guard),
+            }
         }
         thread::sleep(RENEWED);
-        println!("{:.1}", (resident() - before) / 1e6);
-        for lock in held {
+        println!("{:.2}", (resident() - before) / 1e6);
+        let ours = ours.into_iter().map(Held::Quorlock);
+        for lock in ours.chain(others.into_iter().map(Held::Rslock)) {
             lock.release().await;
         }
     });
