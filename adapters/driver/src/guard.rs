@@ -11,14 +11,16 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorlock_core::{
-    FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
+    FencingToken, Keys, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
     event::{Acquired, NodeVerdict, ReleaseReport, Released, Verdict},
 };
 
 use crate::error::Lost;
+use crate::lock_state::{LockProgress, LockState};
+use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{AllNames, ClientState, Handle, LockProgress, LockState, Phase};
+use crate::shared::{AllNames, ClientState, Handle};
 use crate::watched::{Wakers, wake};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background, without blocking.
@@ -31,7 +33,6 @@ use crate::watched::{Wakers, wake};
 pub struct Guard {
     handle: Arc<Handle>,
     state: Arc<LockState>,
-    lock: LockId,
     shard: Option<Arc<str>>,
     owner: Owner,
     token: Option<FencingToken>,
@@ -66,7 +67,6 @@ impl Guard {
         Self {
             handle,
             state,
-            lock: acquired.lock,
             shard,
             owner: acquired.owner,
             token: acquired.token,
@@ -79,9 +79,9 @@ impl Guard {
     /// [`Timing::release_timeout`](quorlock_core::Timing::release_timeout). If this future is dropped, the release goes on
     /// in the background.
     pub async fn release(mut self) -> Release {
-        let client = &self.handle.state;
-        // an error means that the client was closed in the meantime, which released the lock
-        client.with_core(|shared, now, _| shared.core.release(now, self.lock).ok());
+        self.handle
+            .state
+            .submit(Submission::Release(self.state.id()));
         self.released().await
     }
 
@@ -91,33 +91,27 @@ impl Guard {
     /// If too few nodes answer, this waits until the lease or the mark ends, but at most for 10 s.
     pub async fn finish(mut self, span: Duration) -> Release {
         let client = &self.handle.state;
-        client.with_core(|shared, now, _| shared.core.finish(now, self.lock, span).ok());
+        client.with_core(|shared, now, _| shared.core.finish(now, self.state.id(), span).ok());
         self.released().await
     }
 
     /// Forgets the lock without a release: its keys stay on the nodes.
     pub(crate) fn give_away(&self) -> Result<(), UnknownLock> {
         let client = &self.handle.state;
-        client.with_core(|shared, now, _| shared.core.detach(now, self.lock))
+        client.with_core(|shared, now, _| shared.core.detach(now, self.state.id()))
     }
 
     async fn released(&mut self) -> Release {
         let client = &self.handle.state;
-        let released = self.state.progress.wait(|progress| {
-            if let Phase::Lost(_, Some(released)) = progress.phase {
-                return Some(Some((released, progress.errors.to_vec())));
-            }
+        let Outcome::Released(released) = poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
+        else {
             // the client's task has ended and reports nothing any more
-            progress.abandoned.then_some(None)
-        });
-        match released.await {
-            Some((released, errors)) => {
-                self.is_released = true;
-                client.relay.wake_all();
-                Release::new(&released, errors, client)
-            }
-            None => Release::unknown(self.valid_until(), client.names()),
-        }
+            return Release::unknown(self.valid_until(), client.names());
+        };
+        self.is_released = true;
+        client.relay.wake_all();
+        let errors = self.state.read(|it| it.failures().errors.clone());
+        Release::new(&released, errors, client)
     }
 
     /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on. Returns the new end of
@@ -131,7 +125,7 @@ impl Guard {
     pub async fn extend(&self, ttl: Duration) -> Result<Instant, ExtendError> {
         let client = &self.handle.state;
         let ttl = Ttl::new(ttl)?;
-        let answer = match client.extend(self.lock, &self.state, ttl) {
+        let answer = match client.extend(&self.state, ttl) {
             Ok(answer) => answer,
             Err(quorlock_core::ExtendRequestError::Ttl(error)) => return Err(error.into()),
             Err(quorlock_core::ExtendRequestError::UnknownLock(_)) => {
@@ -139,7 +133,7 @@ impl Guard {
             }
         };
         let decided = self.state.progress.wait(move |progress| {
-            let decided = progress.decided >= answer;
+            let decided = progress.decided() >= answer;
             decided.then(|| failure(progress, &client.names()))
         });
         match unless(self.lost(), decided).await {
@@ -252,7 +246,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_released {
-            self.handle.state.cancel(self.lock, &self.state);
+            self.handle.state.cancel(&self.state);
         }
     }
 }
@@ -305,12 +299,13 @@ pub enum ExtendError {
 
 /// Why the last renewal has failed, if it has.
 fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
-    let failed = progress.failure.as_ref()?;
+    let failures = progress.failures();
+    let failed = failures.renewal.as_ref()?;
     Some(ExtendFailure {
         missing: NodeNames::new(failed.missing, names),
         held_by_other: NodeNames::new(failed.held_by_other, names),
         failed: NodeNames::new(failed.failed, names),
-        errors: named(names, progress.errors.iter().cloned()),
+        errors: named(names, failures.errors.iter().cloned()),
     })
 }
 

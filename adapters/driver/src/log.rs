@@ -3,8 +3,9 @@
 use quorlock_core::{Event, NodeSet, Problem, event::Verdict};
 use tracing::{debug, info, warn};
 
+use crate::lock_state::LockState;
 use crate::nodes::{NodeNames, name_of, named};
-use crate::shared::{AllNames, LockState};
+use crate::shared::AllNames;
 
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
@@ -13,7 +14,7 @@ const NODES: &str = "quorlock_driver::nodes";
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {
     let key = || state.map_or_else(String::new, |state| state.keys.to_string());
     let errors = || {
-        let errors = state.map(|state| state.read(|progress| progress.errors.clone()));
+        let errors = state.map(|state| state.read(|progress| progress.failures().errors.clone()));
         let errors = named(names, errors.unwrap_or_default()).into_iter();
         let errors: Vec<_> = errors
             .map(|(node, error)| format!("{node}: {error}"))

@@ -1,22 +1,23 @@
 //! Requests for locks.
 
 use core::future::{Future, poll_fn};
-use core::pin::pin;
 use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
 
 use quorlock_core::{
-    AcquireRequest, Detached, Fairness, Instant, Keys, KeysError, LockId, RequestError, Ttl, Wait,
+    AcquireRequest, Detached, Fairness, Instant, Keys, KeysError, RequestError, Ttl, Wait,
     event::{AcquireFailed, AcquireFailure, Acquired},
 };
 use tracing::warn;
 
 use crate::error::{AcquireError, LostCause, Refusal, RunError};
 use crate::guard::Guard;
+use crate::lock_state::LockState;
+use crate::mailbox::{Outcome, Submission};
 use crate::nodes::named;
 use crate::runtime::Alarm;
-use crate::shared::{Handle, LockProgress, LockState, Phase};
+use crate::shared::Handle;
 
 /// The lease of a request without a TTL.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -158,89 +159,67 @@ impl Request {
         let outcome = pending.outcome().await;
         self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
-        match outcome {
-            Outcome::Granted(acquired) if now < acquired.valid_until => {
+        let lost = pending.state.read(|progress| progress.lost(now));
+        match (outcome, lost) {
+            (Outcome::Granted(acquired), None) => {
                 pending.wanted = false;
                 Ok(pending.guard(&acquired))
             }
-            Outcome::Granted(_)
-            | Outcome::Ended(
-                LostCause::ClockWentBack
-                | LostCause::Expired
-                | LostCause::KeyMissing
-                | LostCause::Overtaken,
-            ) => {
-                let keys = pending.state.keys.clone();
-                Err(AcquireError::Expired { keys })
+            (Outcome::Invalid(fault), _) => {
+                pending.wanted = false;
+                Err(invalid(&pending.state.keys, fault))
             }
-            Outcome::Ended(_) => Err(AcquireError::Closed),
-            Outcome::Refused(failed) => {
+            (Outcome::Refused(failed), _) => {
                 pending.wanted = false;
                 Err(pending.refused(failed, now.duration_since(pending.requested)))
+            }
+            (_, None | Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released)) => {
+                Err(AcquireError::Closed)
+            }
+            (_, Some(_)) => {
+                let keys = pending.state.keys.clone();
+                Err(AcquireError::Expired { keys })
             }
         }
     }
 
     fn start(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock<'_>, AcquireError> {
         let keys = self.keys()?;
-        let started = Ttl::new(self.ttl).map_err(RequestError::from);
-        let started = started.and_then(|ttl| {
-            let request = AcquireRequest {
-                auto_extend: self.auto_extend,
-                adopts: self.adopts,
-                fairness: self.fairness,
-                ..AcquireRequest::all(keys.clone(), ttl)
-            };
-            self.handle.state.acquire(request, wait)
-        });
-        match started {
-            Ok((lock, state, requested, may_be_held_here)) => Ok(PendingLock {
-                request: self,
-                state,
-                lock,
-                requested,
-                may_be_held_here,
-                wanted: true,
-            }),
-            Err(RequestError::Closed) => Err(AcquireError::Closed),
-            Err(fault) => Err(AcquireError::BadRequest {
-                keys: keys.clone(),
-                fault,
-            }),
-        }
+        let ttl = Ttl::new(self.ttl).map_err(|fault| invalid(keys, fault.into()))?;
+        let client = &self.handle.state;
+        let requested = client.now();
+        let request = AcquireRequest {
+            auto_extend: self.auto_extend,
+            adopts: self.adopts,
+            fairness: self.fairness,
+            wait: wait(requested),
+            ..AcquireRequest::all(keys.clone(), ttl)
+        };
+        let state = Arc::new(LockState::new(keys.clone(), ttl));
+        client.submit(Submission::Acquire(request, Arc::clone(&state)));
+        Ok(PendingLock {
+            request: self,
+            state,
+            requested,
+            wanted: true,
+        })
     }
 }
 
-/// How an acquisition ended.
-enum Outcome {
-    /// The lock was granted, but it or the client has ended since.
-    Ended(LostCause),
-    Granted(Acquired),
-    Refused(AcquireFailed),
-}
-
-impl Outcome {
-    fn of(progress: &LockProgress) -> Option<Self> {
-        match &progress.phase {
-            Phase::Held(acquired) => Some(Self::Granted(Acquired {
-                valid_until: progress.valid_until,
-                ..acquired.clone()
-            })),
-            Phase::Lost(cause, _) => Some(Self::Ended(*cause)),
-            Phase::Refused(failed) => Some(Self::Refused(failed.clone())),
-            Phase::Waiting => None,
-        }
+/// The error for a request that can't start.
+fn invalid(keys: &Keys, fault: RequestError) -> AcquireError {
+    if fault == RequestError::Closed {
+        return AcquireError::Closed;
     }
+    let keys = keys.clone();
+    AcquireError::BadRequest { keys, fault }
 }
 
 /// An acquisition that has not ended yet. Dropping it cancels it.
 struct PendingLock<'a> {
     request: &'a Request,
     state: Arc<LockState>,
-    lock: LockId,
     requested: Instant,
-    /// When this acquisition started, another guard of this client may have held the lock.
-    may_be_held_here: bool,
     /// There is no guard and no error yet.
     wanted: bool,
 }
@@ -250,14 +229,14 @@ impl PendingLock<'_> {
     /// itself.
     async fn outcome(&self) -> Outcome {
         let client = &self.request.handle.state;
-        let mut outcome = pin!(self.state.progress.wait(Outcome::of));
         let mut alarm = Alarm::default();
-        let mut warn_at = self
-            .may_be_held_here
-            .then(|| client.runtime.now() + OWN_LOCK);
+        let mut warn_at = None;
         poll_fn(|cx| {
-            if let Poll::Ready(outcome) = outcome.as_mut().poll(cx) {
-                return Poll::Ready(outcome);
+            while let Poll::Ready(outcome) = client.outcomes.poll(&self.state, cx) {
+                let Outcome::Queued = outcome else {
+                    return Poll::Ready(outcome);
+                };
+                warn_at = Some(client.runtime.now() + OWN_LOCK);
             }
             if let Some(at) = warn_at
                 && alarm.poll(cx, &*client.runtime, at).is_ready()
@@ -301,7 +280,7 @@ impl PendingLock<'_> {
 impl Drop for PendingLock<'_> {
     fn drop(&mut self) {
         if self.wanted {
-            self.request.handle.state.cancel(self.lock, &self.state);
+            self.request.handle.state.cancel(&self.state);
         }
     }
 }

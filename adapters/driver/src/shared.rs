@@ -5,25 +5,27 @@
 //! Code that needs both takes the mutex of the connections first.
 
 use core::convert::Infallible;
-use core::fmt;
-use core::task::{Context, Waker};
+use core::task::Context;
 use core::time::Duration;
+use core::{fmt, mem};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use quorlock_core::{
-    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, NodeId, NodeSet,
-    RequestError, ServerError, Ttl, UnknownLock, Wait,
-    event::{AcquireFailed, Acquired, Closed, ExtendFailed, Inspected, Released},
+    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, LockId, NodeId, NodeSet,
+    RequestError, Ttl, UnknownLock,
+    event::{Closed, Inspected},
 };
 use rustc_hash::FxHashMap;
 
 use crate::clock::CoreClock;
 use crate::connection::Transport;
 use crate::error::LostCause;
+use crate::lock_state::{LockProgress, LockState};
 use crate::login::Provider;
+use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
 use crate::metrics::Metrics;
 use crate::relay::Relay;
 use crate::runtime::Runtime;
@@ -72,6 +74,8 @@ pub(crate) struct ClientState {
     /// Returns the credentials for each connection.
     pub(crate) provider: Option<Provider>,
     names: Mutex<AllNames>,
+    pub(crate) inbox: Inbox,
+    pub(crate) outcomes: Outcomes,
     pub(crate) relay: Relay,
     /// How long before the end of validity a holder is told that its lock is lost.
     pub(crate) lost_notice: Duration,
@@ -94,9 +98,8 @@ pub(crate) struct Shared {
     inspections: FxHashMap<u64, Arc<Watched<InspectResult>>>,
     /// The number of the last call of `inspect`.
     inspected: u64,
-    waker: Option<Waker>,
-    /// The task was woken, and has not looked for work yet.
-    woken: bool,
+    /// Empty; kept to reuse its memory for the inbox.
+    submissions: Vec<Submission>,
     /// The task runs at this time even if nothing wakes it. `None` if it may sleep for more than a second. So a suspend of
     /// the machine delays it by a second at most.
     pub(crate) runs_at: Option<Instant>,
@@ -124,6 +127,8 @@ impl ClientState {
             is_cluster,
             cluster_tls: None,
             provider: None,
+            inbox: Inbox::default(),
+            outcomes: Outcomes::default(),
             relay: Relay::default(),
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
@@ -137,8 +142,7 @@ impl ClientState {
                 locks: FxHashMap::default(),
                 inspections: FxHashMap::default(),
                 inspected: 0,
-                waker: None,
-                woken: false,
+                submissions: Vec::new(),
                 runs_at: None,
                 is_quiet: true,
                 ended: false,
@@ -161,42 +165,59 @@ impl ClientState {
         *names = names_of(core);
     }
 
-    /// Starts an acquisition. The result arrives in the [`LockState`]. Also returns the current time, and whether another
-    /// guard of this client may hold the lock.
-    pub(crate) fn acquire(
+    /// Starts an acquisition or a release, now or when the client's task runs. The result arrives in
+    /// [`outcomes`](Self::outcomes).
+    pub(crate) fn submit(&self, submission: Submission) {
+        let mut wakers = Wakers::new();
+        if let Some(submission) = self.inbox.offer(submission, &mut wakers) {
+            self.with_core(|shared, now, wakers| self.execute(shared, now, submission, wakers));
+        }
+        wake(&mut wakers);
+    }
+
+    /// Passes the submissions in the inbox to the core. Every other call of the core comes after this, so that it can't overtake
+    /// them.
+    pub(crate) fn empty_inbox(&self, shared: &mut Shared, now: Instant, wakers: &mut Wakers) {
+        let mut submissions = self.inbox.take(mem::take(&mut shared.submissions));
+        for submission in submissions.drain(..) {
+            self.execute(shared, now, submission, wakers);
+        }
+        shared.submissions = submissions;
+    }
+
+    fn execute(
         &self,
-        mut request: AcquireRequest,
-        wait: impl FnOnce(Instant) -> Wait,
-    ) -> Result<(LockId, Arc<LockState>, Instant, bool), RequestError> {
-        let state = Arc::new(LockState::new(request.keys.clone(), request.ttl));
-        self.with_core(|shared, now, _| {
-            if shared.ended {
-                return Err(RequestError::Closed);
-            }
-            request.wait = wait(now);
-            let has_several_keys = request.keys.are_several();
-            let lock = shared.core.acquire(now, request)?;
-            shared.locks.insert(lock, Arc::clone(&state));
-            // a lock of several keys waits in no queue
-            let may_be_held_here = has_several_keys || shared.core.is_queued(lock);
-            Ok((lock, state, now, may_be_held_here))
-        })
+        shared: &mut Shared,
+        now: Instant,
+        submission: Submission,
+        wakers: &mut Wakers,
+    ) {
+        match submission {
+            Submission::Acquire(request, state) => match shared.acquire(now, request) {
+                Ok(lock) => {
+                    state.progress.update(wakers, |progress| progress.id = lock);
+                    // a lock of several keys waits in no queue
+                    if state.keys.are_several() || shared.core.is_queued(lock) {
+                        self.outcomes.put(&state, Outcome::Queued, wakers);
+                    }
+                    shared.locks.insert(lock, state);
+                }
+                Err(error) => self.outcomes.put(&state, Outcome::Invalid(error), wakers),
+            },
+            // an error means that the client was closed in the meantime, which released the lock
+            Submission::Release(lock) => _ = shared.core.release(now, lock),
+        }
     }
 
     /// Starts a renewal and returns its number. The renewal has ended when [`LockProgress::decided`] reaches this number.
-    pub(crate) fn extend(
-        &self,
-        lock: LockId,
-        state: &LockState,
-        ttl: Ttl,
-    ) -> Result<usize, ExtendRequestError> {
+    pub(crate) fn extend(&self, state: &LockState, ttl: Ttl) -> Result<u64, ExtendRequestError> {
         self.with_core(|shared, now, wakers| {
             if shared.ended {
                 return Err(UnknownLock.into());
             }
-            let earlier = shared.core.extend(now, lock, ttl)?;
+            let earlier = shared.core.extend(now, state.id(), ttl)?;
             state.progress.update(wakers, |progress| progress.ttl = ttl);
-            Ok(state.read(|progress| progress.decided) + earlier + 1)
+            Ok(state.read(LockProgress::decided) + earlier as u64 + 1)
         })
     }
 
@@ -217,16 +238,18 @@ impl ClientState {
 
     /// Gives up a lock that the caller does not need any more. If the client has no other lock, the release is sent at once,
     /// because the process may end before the client's task runs.
-    pub(crate) fn cancel(&self, lock: LockId, state: &LockState) {
+    pub(crate) fn cancel(&self, state: &LockState) {
         /// The client's task uses the connections for a few microseconds at a time. On a busy machine, it can be interrupted
         /// meanwhile.
         const PATIENCE: Duration = Duration::from_millis(5);
         let last = self.with_core(|shared, now, wakers| {
+            let lock = state.id();
             shared.locks.remove(&lock);
             state.end(LostCause::Released, wakers);
             shared.core.cancel(now, lock);
             shared.locks.is_empty()
         });
+        self.outcomes.forget(state);
         let start = Monotonic::now();
         while last && self.send().is_none() && start.elapsed() < PATIENCE {
             thread::yield_now();
@@ -238,11 +261,11 @@ impl ClientState {
         self.with_core(|shared, now, wakers| {
             shared.core.close(now, now + timeout);
             for state in shared.locks.values() {
-                let is_open = |progress: &LockProgress| {
-                    progress.lost(now).is_none() || matches!(progress.phase, Phase::Waiting)
-                };
-                if state.read(is_open) {
+                if state.read(|progress| progress.lost(now).is_none()) {
                     state.end(LostCause::Closed, wakers);
+                }
+                if state.read(|progress| progress.valid_until == Instant::NEVER) {
+                    self.outcomes.put(state, Outcome::Closed, wakers);
                 }
             }
         });
@@ -253,9 +276,16 @@ impl ClientState {
         let mut wakers = Wakers::new();
         let mut shared = self.lock();
         shared.ended = true;
-        wakers.extend(shared.waker.take());
+        wakers.extend(self.inbox.set_waker(None));
+        self.inbox.set_open(false);
+        for submission in self.inbox.take(Vec::new()) {
+            if let Submission::Acquire(_, state) = submission {
+                self.outcomes.put(&state, Outcome::Closed, &mut wakers);
+            }
+        }
         for (_, state) in shared.locks.drain() {
-            state.abandon(&mut wakers);
+            state.end(LostCause::Abandoned, &mut wakers);
+            self.outcomes.put(&state, Outcome::Closed, &mut wakers);
         }
         for (_, inspection) in shared.inspections.drain() {
             inspection.update(&mut wakers, |it| *it = Some(Err(RequestError::Closed)));
@@ -277,16 +307,6 @@ impl ClientState {
         });
     }
 
-    /// Stores the waker of the client's task. The task must call this before it looks for work.
-    pub(crate) fn store_waker(&self, waker: Waker) {
-        let mut shared = self.lock();
-        shared.woken = false;
-        let known = shared.waker.replace(waker);
-        drop(shared);
-        // dropped after the mutex is released, because dropping a waker may run foreign code
-        drop(known);
-    }
-
     /// Writes the output of the core, as far as the sockets accept it without blocking. Returns true if nothing is left to
     /// write, and `None` if another thread uses the connections at the moment.
     ///
@@ -294,7 +314,7 @@ impl ClientState {
     fn send(&self) -> Option<bool> {
         let mut connections = self.connections.try_lock().ok()?;
         let mut shared = self.lock();
-        let Some(waker) = shared.waker.clone() else {
+        let Some(waker) = self.inbox.waker() else {
             return Some(true);
         };
         // if a buffer is full, more bytes may wait in the core
@@ -346,6 +366,7 @@ impl ClientState {
         let mut wakers = Wakers::new();
         let mut shared = self.lock();
         let now = self.now();
+        self.empty_inbox(&mut shared, now, &mut wakers);
         let result = work(&mut shared, now, &mut wakers);
         let mut is_sent = true;
         if (shared.is_quiet || shared.locks.len() <= 1) && shared.needs_task(now) {
@@ -354,9 +375,8 @@ impl ClientState {
             is_sent = self.send() == Some(true);
             shared = self.lock();
         }
-        if !shared.woken && (!is_sent || shared.needs_task(now)) {
-            shared.woken = true;
-            wakers.extend(shared.waker.clone());
+        if !is_sent || shared.needs_task(now) {
+            self.inbox.wake(&mut wakers);
         }
         drop(shared);
         wake(&mut wakers);
@@ -365,8 +385,20 @@ impl ClientState {
 }
 
 impl Shared {
+    fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError> {
+        if self.ended {
+            return Err(RequestError::Closed);
+        }
+        self.core.acquire(now, request)
+    }
+
     /// Counts an event, and passes it on to the tasks that wait for its lock. Returns the state of the lock, for the log.
-    pub(crate) fn deliver(&mut self, event: &Event, wakers: &mut Wakers) -> Option<Arc<LockState>> {
+    pub(crate) fn deliver(
+        &mut self,
+        event: &Event,
+        outcomes: &Outcomes,
+        wakers: &mut Wakers,
+    ) -> Option<Arc<LockState>> {
         self.metrics.count(event);
         let none = NodeSet::EMPTY;
         let (lock, is_last, failed) = match event {
@@ -391,7 +423,19 @@ impl Shared {
         }?;
         let error = |node| Some((node, self.core.last_error(node)?.clone()));
         let errors = failed.iter().filter_map(error).collect();
-        state.deliver(event, errors, wakers);
+        state.progress.update(wakers, |it| it.apply(event, errors));
+        let outcome = match event {
+            Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
+            Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),
+            Event::Released(released) => Outcome::Released(*released),
+            Event::Closed(_)
+            | Event::ExtendFailed(_)
+            | Event::Extended(_)
+            | Event::Inspected(_)
+            | Event::Lost(_)
+            | Event::Node(_) => return Some(state),
+        };
+        outcomes.put(&state, outcome, wakers);
         Some(state)
     }
 
@@ -425,130 +469,3 @@ fn names_of(core: &CoreClient) -> AllNames {
 
 /// The result of one call of [`ClientState::inspect`], once there is one.
 pub(crate) type InspectResult = Option<Result<Inspected, RequestError>>;
-
-/// One lock from its request to its release, shared by the client's task and the tasks that use the lock.
-#[derive(Debug)]
-pub(crate) struct LockState {
-    pub(crate) keys: Keys,
-    pub(crate) progress: Watched<LockProgress>,
-}
-
-/// What the client knows about a lock.
-#[derive(Debug)]
-pub(crate) struct LockProgress {
-    pub(crate) phase: Phase,
-    /// The end of validity; not set before the lock is granted.
-    pub(crate) valid_until: Instant,
-    /// The length of the lease that was last requested.
-    pub(crate) ttl: Ttl,
-    /// The number of renewals that succeeded.
-    pub(crate) extended: u64,
-    /// The number of renewals that succeeded or failed.
-    pub(crate) decided: usize,
-    /// The failure of the last renewal, if it failed.
-    pub(crate) failure: Option<Box<ExtendFailed>>,
-    /// The error replies of servers to that renewal, or to the release.
-    pub(crate) errors: Box<[(NodeId, ServerError)]>,
-    /// The client's task has ended, so this state will not change any more.
-    pub(crate) abandoned: bool,
-}
-
-#[derive(Debug)]
-pub(crate) enum Phase {
-    Held(Acquired),
-    /// The lock has ended for this reason, perhaps before it was granted. The result of its release follows.
-    Lost(LostCause, Option<Released>),
-    Refused(AcquireFailed),
-    /// The client asks the nodes for the lock.
-    Waiting,
-}
-
-impl LockState {
-    fn new(keys: Keys, ttl: Ttl) -> Self {
-        let progress = Watched::new(LockProgress {
-            phase: Phase::Waiting,
-            valid_until: Instant::ORIGIN,
-            ttl,
-            extended: 0,
-            decided: 0,
-            failure: None,
-            errors: Box::default(),
-            abandoned: false,
-        });
-        Self { keys, progress }
-    }
-
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&LockProgress) -> T) -> T {
-        self.progress.read(look)
-    }
-
-    /// Updates the state after an event of this lock. `errors` are the replies of the servers that caused the event.
-    pub(crate) fn deliver(
-        &self,
-        event: &Event,
-        errors: Box<[(NodeId, ServerError)]>,
-        wakers: &mut Wakers,
-    ) {
-        self.progress.update(wakers, |progress| match event {
-            // the client may have been closed since
-            Event::Acquired(acquired) if matches!(progress.phase, Phase::Waiting) => {
-                progress.valid_until = acquired.valid_until;
-                progress.phase = Phase::Held(acquired.clone());
-            }
-            Event::AcquireFailed(failed) => progress.phase = Phase::Refused(failed.clone()),
-            Event::Extended(extended) => {
-                progress.valid_until = extended.valid_until;
-                progress.extended += 1;
-                progress.decided += 1;
-                progress.failure = None;
-            }
-            Event::ExtendFailed(failed) => {
-                progress.decided += 1;
-                progress.failure = Some(Box::new(failed.clone()));
-                progress.errors = errors;
-            }
-            Event::Lost(lost) => progress.end(lost.cause.into()),
-            Event::Released(released) => {
-                progress.errors = errors;
-                progress.end(LostCause::Released);
-                if let Phase::Lost(_, result) = &mut progress.phase {
-                    *result = Some(*released);
-                }
-            }
-            Event::Acquired(_) | Event::Closed(_) | Event::Inspected(_) | Event::Node(_) => {}
-        });
-    }
-
-    /// Ends the lock because the client's task has ended.
-    pub(crate) fn abandon(&self, wakers: &mut Wakers) {
-        self.progress.update(wakers, |progress| {
-            progress.abandoned = true;
-            progress.end(LostCause::Abandoned);
-        });
-    }
-
-    /// Ends the lock for a reason that the core does not know.
-    pub(crate) fn end(&self, cause: LostCause, wakers: &mut Wakers) {
-        self.progress.update(wakers, |progress| progress.end(cause));
-    }
-}
-
-impl LockProgress {
-    /// Ends the lock. Only the first cause counts.
-    fn end(&mut self, cause: LostCause) {
-        if matches!(self.phase, Phase::Held(_) | Phase::Waiting) {
-            self.phase = Phase::Lost(cause, None);
-        }
-    }
-
-    /// Why the lock is not held at `now`, or `None` while it is.
-    pub(crate) fn lost(&self, now: Instant) -> Option<LostCause> {
-        match self.phase {
-            Phase::Held(_) if now < self.valid_until => None,
-            Phase::Held(_) => Some(LostCause::Expired),
-            Phase::Lost(cause, _) => Some(cause),
-            // a lock without a guard
-            Phase::Refused(_) | Phase::Waiting => Some(LostCause::Released),
-        }
-    }
-}

@@ -23,9 +23,10 @@ use quorlock_core::{Event, Instant, NodeId, Output};
 
 use crate::address::Address;
 use crate::connection::Transport;
+use crate::lock_state::LockState;
 use crate::log;
 use crate::runtime::Timer;
-use crate::shared::{ClientState, LockState};
+use crate::shared::ClientState;
 use crate::target::Target;
 use crate::watched::{Wakers, wake};
 
@@ -160,6 +161,8 @@ impl Driver {
         let client_tls = &self.client.cluster_tls;
         let mut shared = self.client.lock();
         let now = self.client.now();
+        self.client
+            .empty_inbox(&mut shared, now, &mut effects.wakers);
         let knew_all_slots = shared.core.knows_all_slots();
         for connection in &mut *connections {
             let Some(conn) = connection.conn else {
@@ -206,7 +209,7 @@ impl Driver {
                     } else {
                         &mut effects.wakers
                     };
-                    let state = shared.deliver(&event, wakers);
+                    let state = shared.deliver(&event, &self.client.outcomes, wakers);
                     effects.events.push((event, state));
                     if effects.events.len() == EVENTS {
                         break self.deadline;
@@ -237,6 +240,7 @@ impl Driver {
         if effects.callers() > 0 {
             self.is_quiet = effects.callers() <= FEW;
             shared.is_quiet = self.is_quiet;
+            self.client.inbox.set_open(!self.is_quiet);
         }
         now
     }
@@ -337,7 +341,7 @@ impl Future for Driver {
         }
         this.gathered = false;
         // The waker is stored before the task looks for work, so that no request is missed.
-        this.client.store_waker(cx.waker().clone());
+        this.client.inbox.set_waker(Some(cx.waker().clone()));
         this.wake_connections();
         for _ in 0..TURNS {
             this.turns += 1;

@@ -25,6 +25,12 @@ pub(crate) struct Watched<S> {
 
 struct Contents<S> {
     value: S,
+    /// Boxed, because each lock has a value of this type, and futures wait on few of them.
+    waiting: Option<Box<Waiting>>,
+}
+
+#[derive(Default)]
+struct Waiting {
     /// One entry for each waiting future. So a future that is polled by several tasks, or dropped, leaves nothing behind.
     wakers: SmallVec<[(u64, Waker); 1]>,
     next: u64,
@@ -32,14 +38,11 @@ struct Contents<S> {
 
 impl<S> Watched<S> {
     pub(crate) const fn new(value: S) -> Self {
-        let inner = Contents {
+        let inner = Mutex::new(Contents {
             value,
-            wakers: SmallVec::new_const(),
-            next: 0,
-        };
-        Self {
-            inner: Mutex::new(inner),
-        }
+            waiting: None,
+        });
+        Self { inner }
     }
 
     pub(crate) fn read<T>(&self, look: impl FnOnce(&S) -> T) -> T {
@@ -51,7 +54,9 @@ impl<S> Watched<S> {
     pub(crate) fn update(&self, wakers: &mut Wakers, change: impl FnOnce(&mut S)) {
         let mut inner = self.lock();
         change(&mut inner.value);
-        wakers.extend(inner.wakers.drain(..).map(|(_, waker)| waker));
+        if let Some(waiting) = &mut inner.waiting {
+            wakers.extend(waiting.wakers.drain(..).map(|(_, waker)| waker));
+        }
     }
 
     /// Changes the value, and wakes all waiting futures. The caller must not hold a mutex.
@@ -87,13 +92,14 @@ impl<S> Watched<S> {
         if let Some(found) = check(&inner.value) {
             return Poll::Ready(found);
         }
+        let Waiting { wakers, next } = &mut **inner.waiting.get_or_insert_default();
         let id = *entry.get_or_insert_with(|| {
-            inner.next += 1;
-            inner.next
+            *next += 1;
+            *next
         });
-        match inner.wakers.iter_mut().find(|(known, _)| *known == id) {
+        match wakers.iter_mut().find(|(known, _)| *known == id) {
             Some((_, known)) => mem::swap(known, &mut waker),
-            None => inner.wakers.push((id, waker)),
+            None => wakers.push((id, waker)),
         }
         Poll::Pending
     }
@@ -102,8 +108,10 @@ impl<S> Watched<S> {
     pub(crate) fn forget(&self, entry: Option<u64>) {
         let Some(id) = entry else { return };
         let mut inner = self.lock();
-        let position = inner.wakers.iter().position(|(known, _)| *known == id);
-        let waker = position.map(|position| inner.wakers.swap_remove(position));
+        let waker = inner.waiting.as_mut().and_then(|it| {
+            let position = it.wakers.iter().position(|(known, _)| *known == id)?;
+            Some(it.wakers.swap_remove(position))
+        });
         drop(inner);
         drop(waker);
     }
@@ -169,14 +177,15 @@ mod tests {
     #[test]
     fn neither_repeated_polls_nor_dropped_futures_pile_up() {
         let watched = Watched::new(());
+        let wakers = || watched.lock().waiting.as_ref().map(|it| it.wakers.len());
         for _ in 0..3 {
             let mut wait = watched.wait(|()| None::<()>);
             for _ in 0..3 {
                 assert_eq!(poll(Pin::new(&mut wait)), Poll::Pending);
             }
-            assert_eq!(watched.lock().wakers.len(), 1);
+            assert_eq!(wakers(), Some(1));
             drop(wait);
-            assert_eq!(watched.lock().wakers.len(), 0);
+            assert_eq!(wakers(), Some(0));
         }
     }
 }

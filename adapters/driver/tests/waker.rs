@@ -4,7 +4,7 @@
 use core::fmt;
 use core::future::Future;
 use core::net::SocketAddr;
-use core::pin::Pin;
+use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
@@ -14,7 +14,7 @@ use std::task::Wake;
 use std::thread;
 use std::time::Instant;
 
-use quorlock_driver::{Builder, Client, Guard, Runtime, Stream, Task, Timer};
+use quorlock_driver::{AcquireError, Builder, Client, Guard, Runtime, Stream, Task, Timer};
 use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 
 /// A runtime with one node in memory. Its sockets and timers never wake a task.
@@ -238,4 +238,65 @@ fn all_callers_are_woken_when_the_task_ends() {
     let callers = ten_grants(&client, &mut task);
     drop(task);
     assert_eq!(woken(&callers), 10);
+}
+
+/// A client whose last results were for many callers, its task, and the guards of these callers. Further requests wait in the inbox.
+fn busy() -> (ByHand, Client, Polled<()>, Vec<Guard>) {
+    let (runtime, client, mut task, _guard) = start();
+    let mut callers = ten_grants(&client, &mut task);
+    let guards = callers.iter_mut().map(|it| it.poll().unwrap()).collect();
+    assert!((0..20).any(|_| task.poll().is_none() && !task.is_woken()));
+    (runtime, client, task, guards)
+}
+
+#[test]
+fn a_request_in_the_inbox_wakes_the_task_and_so_does_its_error() {
+    let (_runtime, client, mut task, _guards) = busy();
+    let mut caller = Polled::start(client.lock("").acquire());
+    assert!(task.is_woken());
+    task.run_until(&caller);
+    let result = caller.poll().unwrap();
+    assert!(matches!(result, Err(AcquireError::BadRequest { .. })));
+}
+
+#[test]
+fn a_cancel_does_not_overtake_its_request_in_the_inbox() {
+    let (_runtime, client, mut task, _guards) = busy();
+    drop(acquire(&client, 50, LONG));
+    let mut next = acquire(&client, 50, Duration::ZERO);
+    task.run_until(&next);
+    assert!(next.poll().unwrap().is_held());
+}
+
+#[test]
+fn a_caller_does_not_get_the_outcome_of_a_caller_that_gave_up() {
+    let (_runtime, client, mut task, _guard) = start();
+    for _ in 0..20 {
+        // `start` fails if the new caller has a result at once
+        let gives_up = acquire(&client, 50, LONG);
+        task.run_until(&gives_up);
+    }
+}
+
+#[test]
+fn requests_and_releases_in_the_inbox_end_with_the_task() {
+    let (_runtime, client, task, mut guards) = busy();
+    let mut caller = Polled::start(client.lock("a").acquire());
+    let mut release = Polled::start(guards.remove(0).release());
+    drop(task);
+    assert!(caller.is_woken() && release.is_woken());
+    assert!(matches!(caller.poll(), Some(Err(AcquireError::Closed))));
+    assert!(release.poll().is_some());
+    let later = pin!(client.lock("b").acquire()).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(later, Poll::Ready(Err(AcquireError::Closed))));
+}
+
+#[test]
+fn a_caller_that_waits_for_its_own_client_sets_a_timer_for_the_warning() {
+    let (runtime, client, mut task, guards) = busy();
+    let mut caller = Polled::start(client.lock(guards.first().unwrap().key()).acquire());
+    task.run_until(&caller);
+    assert!(caller.poll().is_none());
+    let warns_in = runtime.with(|it| it.timer.unwrap()) - Instant::now();
+    assert!((8..=10).contains(&warns_in.as_secs()), "{warns_in:?}");
 }

@@ -1,0 +1,165 @@
+//! How callers and the client's task pass work to each other: submissions go in, and outcomes come out.
+//!
+//! ```text
+//! caller ─> Inbox ─> the client's task ─> Outcomes ─> caller
+//! ```
+//!
+//! If there are many callers, each one only leaves its submission in the inbox, and the task passes all of them to the core. So
+//! callers do not wait for the mutex of the core while the task reads replies.
+//!
+//! Outcomes are large, and callers take them at once. So they wait in one table, and a held lock needs no room for them.
+//!
+//! Both have a mutex of their own. Code that also needs the mutex of the core takes that one first.
+
+use core::task::{Context, Poll, Waker};
+use core::{mem, ptr};
+use std::collections::hash_map::Entry;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorlock_core::event::{AcquireFailed, Acquired, Released};
+use quorlock_core::{AcquireRequest, LockId, RequestError};
+use rustc_hash::FxHashMap;
+
+use crate::lock_state::LockState;
+use crate::watched::Wakers;
+
+/// What a caller wants from the core. An [`Outcome`] follows.
+pub(crate) enum Submission {
+    Acquire(AcquireRequest, Arc<LockState>),
+    Release(LockId),
+}
+
+/// The submissions that the core has not seen yet, and the waker of the client's task.
+#[derive(Default)]
+pub(crate) struct Inbox(Mutex<InboxState>);
+
+#[derive(Default)]
+struct InboxState {
+    submissions: Vec<Submission>,
+    /// While this is false, callers call the core themselves.
+    is_open: bool,
+    /// `None` before the task has run, and after it has ended.
+    waker: Option<Waker>,
+    /// The task was woken, and has not looked for work yet.
+    woken: bool,
+}
+
+impl Inbox {
+    /// Leaves a submission for the task, and adds the task to `wakers` if it sleeps. Returns the submission if the inbox is closed.
+    pub(crate) fn offer(&self, submission: Submission, wakers: &mut Wakers) -> Option<Submission> {
+        let mut inbox = self.lock();
+        if !inbox.is_open {
+            return Some(submission);
+        }
+        inbox.submissions.push(submission);
+        inbox.wake(wakers);
+        None
+    }
+
+    /// Takes all submissions, in their order. The inbox gets the memory of `empty` for the next ones.
+    pub(crate) fn take(&self, empty: Vec<Submission>) -> Vec<Submission> {
+        mem::replace(&mut self.lock().submissions, empty)
+    }
+
+    pub(crate) fn set_open(&self, is_open: bool) {
+        self.lock().is_open = is_open;
+    }
+
+    /// Stores the waker of the task. The task must call this before it looks for work. Returns the former waker.
+    pub(crate) fn set_waker(&self, waker: Option<Waker>) -> Option<Waker> {
+        let mut inbox = self.lock();
+        inbox.woken = false;
+        mem::replace(&mut inbox.waker, waker)
+    }
+
+    pub(crate) fn waker(&self) -> Option<Waker> {
+        self.lock().waker.clone()
+    }
+
+    /// Adds the task to `wakers`, unless it was woken already.
+    pub(crate) fn wake(&self, wakers: &mut Wakers) {
+        self.lock().wake(wakers);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, InboxState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl InboxState {
+    fn wake(&mut self, wakers: &mut Wakers) {
+        if !mem::replace(&mut self.woken, true) {
+            wakers.extend(self.waker.clone());
+        }
+    }
+}
+
+/// What became of an acquisition or a release.
+pub(crate) enum Outcome {
+    /// The client was closed during the acquisition, or its task has ended.
+    Closed,
+    Granted(Acquired),
+    /// The core has not accepted the request.
+    Invalid(RequestError),
+    /// Another guard of this client may hold the lock. The acquisition goes on, and another outcome follows.
+    Queued,
+    Refused(AcquireFailed),
+    Released(Released),
+}
+
+/// The outcomes that callers have not taken yet, and the callers that wait for one.
+///
+/// A caller does not know the id of its lock before the core has seen the request. So the address of its [`LockState`] is the key.
+#[derive(Default)]
+pub(crate) struct Outcomes(Mutex<FxHashMap<usize, Mailbox>>);
+
+enum Mailbox {
+    Ready(Outcome),
+    Waiting(Waker),
+}
+
+impl Outcomes {
+    /// Stores the outcome of a lock, in place of an earlier one. If a caller waits for it, adds that caller to `wakers`.
+    pub(crate) fn put(&self, lock: &LockState, outcome: Outcome, wakers: &mut Wakers) {
+        let former = self.table().insert(address(lock), Mailbox::Ready(outcome));
+        if let Some(Mailbox::Waiting(waker)) = former {
+            wakers.push(waker);
+        }
+    }
+
+    /// Takes the outcome of a lock, or stores the waker.
+    pub(crate) fn poll(&self, lock: &LockState, cx: &Context<'_>) -> Poll<Outcome> {
+        // Wakers are cloned and dropped outside of the mutex, because both may run foreign code.
+        let waiting = Mailbox::Waiting(cx.waker().clone());
+        let former = match self.table().entry(address(lock)) {
+            Entry::Occupied(entry) if matches!(entry.get(), Mailbox::Ready(_)) => {
+                Some(entry.remove())
+            }
+            Entry::Occupied(mut entry) => Some(entry.insert(waiting)),
+            Entry::Vacant(entry) => {
+                entry.insert(waiting);
+                None
+            }
+        };
+        match former {
+            Some(Mailbox::Ready(outcome)) => Poll::Ready(outcome),
+            Some(Mailbox::Waiting(_)) | None => Poll::Pending,
+        }
+    }
+
+    /// Drops the outcome of a lock, or the waker of its caller. A caller that gives up must call this after it has cancelled the
+    /// lock. Otherwise, a later lock with the same address would get the outcome.
+    pub(crate) fn forget(&self, lock: &LockState) {
+        let mailbox = self.table().remove(&address(lock));
+        // a waker is dropped after the mutex is released
+        drop(mailbox);
+    }
+
+    fn table(&self) -> MutexGuard<'_, FxHashMap<usize, Mailbox>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn address(lock: &LockState) -> usize {
+    ptr::from_ref(lock).addr()
+}
