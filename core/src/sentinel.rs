@@ -56,7 +56,7 @@ pub struct Sentinel {
     credentials: Option<Credentials>,
     decoder: Decoder,
     expected: SentinelQuestion,
-    /// The epoch of the address that comes next.
+    /// The lowest epoch that the next address can have.
     epoch: Option<u64>,
     refusal: Option<ServerError>,
 }
@@ -67,7 +67,8 @@ pub struct NamedPrimary {
     /// Where it listens.
     pub endpoint: Endpoint,
     /// Rises with each failover. If sentinels disagree, the one with the highest epoch is right (the documentation of Redis
-    /// Sentinel, "Configuration epochs"). `None` in a message about a change, and if the user may not run `SENTINEL MASTER`.
+    /// Sentinel, "Configuration epochs"). A message about a change does not name its epoch: then this is the lowest one
+    /// that it can have. `None` if the user may not run `SENTINEL MASTER`.
     pub epoch: Option<u64>,
 }
 
@@ -168,7 +169,8 @@ impl Sentinel {
             };
             if let Some(endpoint) = said {
                 self.refusal = None;
-                let epoch = self.epoch.take();
+                let epoch = self.epoch;
+                self.epoch = epoch.map(|it| it.saturating_add(1));
                 primary = Some(NamedPrimary { endpoint, epoch });
             }
             let len = reply.len();
@@ -273,13 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_address_has_an_epoch() {
+    fn a_message_about_a_change_has_a_higher_epoch_than_the_address() {
         let switch = message("orders 127.0.0.1 7001 127.0.0.1 7003");
         for (answers, epoch) in [
             (&[EPOCH, ADDRESS][..], Some(12)),
             (&["-NOPERM no\r\n", ADDRESS], None),
             (&["*1\r\n$12\r\nconfig-epoch\r\n", ADDRESS], None),
-            (&[EPOCH, ADDRESS, SUBSCRIBED, &switch], None),
+            (&[EPOCH, ADDRESS, SUBSCRIBED, &switch], Some(13)),
+            (&["-NOPERM no\r\n", ADDRESS, SUBSCRIBED, &switch], None),
         ] {
             let mut input = BytesMut::from(answers.concat().as_str());
             let primary = Sentinel::new("orders").receive(&mut input);

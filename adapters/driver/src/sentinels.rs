@@ -222,7 +222,7 @@ struct SentinelConnection {
 }
 
 impl SentinelListener {
-    /// Waits for a message about a failover, or for a long silence. Then asks on a new connection, because a message has no epoch.
+    /// Waits for a message about a failover, or for a long silence. Then asks on a new connection, to learn the exact epoch.
     async fn next(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
