@@ -598,7 +598,9 @@ impl Locks {
     fn forget(&mut self, id: Id) -> Option<Id> {
         self.queues.unsubscribe(&mut self.table, &self.cx, id);
         let lock = self.table.get(id);
-        if let Some((keys, places)) = lock.keys().zip(lock.places())
+        // if the lock has ended, another one may have its index
+        let keys = lock.keys()?;
+        if let Some(places) = lock.places()
             && let Some(release) =
                 PendingRelease::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
         {

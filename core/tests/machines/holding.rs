@@ -891,6 +891,33 @@ fn nodes_that_answer_late_get_the_renewals_in_portions() {
 }
 
 #[test]
+fn the_id_of_an_ended_lock_does_not_stop_the_renewal_of_a_new_one() {
+    let mut world = World::new(1);
+    // the new locks get the memory of these
+    let request = World::request(Wait::Forever);
+    let ended: Vec<_> = (0..1_030)
+        .map(|_| world.set.acquire(world.now, request.clone()).unwrap())
+        .collect();
+    let cancel = |world: &mut World| {
+        for lock in ended.iter().rev() {
+            world.set.cancel(world.now, *lock);
+        }
+    };
+    cancel(&mut world);
+    commands(&mut world);
+    hold_many(&mut world, 1_030, Ttl::from_millis(12_000));
+    let mut open = Vec::new();
+    while world.now < at(7_000) {
+        world.run_to(7_000);
+        open.extend(commands(&mut world));
+    }
+    let before = world.set.clone();
+    cancel(&mut world);
+    assert_eq!(open.len(), 1_024, "the other locks wait for their renewals");
+    assert!(world.set == before);
+}
+
+#[test]
 fn a_lock_that_waits_for_its_renewal_is_lost_in_time() {
     let mut world = World::new(1);
     hold_many(&mut world, 1_030, Ttl::from_millis(1_200));
