@@ -83,6 +83,12 @@ impl Owner {
         Self { client, counter }
     }
 
+    /// The number of the round in its client.
+    #[must_use]
+    pub const fn counter(self) -> u64 {
+        self.counter
+    }
+
     /// Reads an owner that a node stores. `None` if another program has written the value.
     #[must_use]
     pub fn from_text(text: &[u8]) -> Option<Self> {

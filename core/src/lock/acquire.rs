@@ -628,9 +628,14 @@ impl Acquisition {
                 .difference(round.granted);
             cx.delete_key(self.request.keys.clone(), detached.owner, others);
         }
-        let mut lease = Lease::new(cx, (self.id, self.attempt), &self.request, round, validity);
-        lease.places = self.places.map(Box::new);
-        Some(lease)
+        let asked_for = (&self.request, self.places);
+        Some(Lease::new(
+            cx,
+            (self.id, self.attempt),
+            asked_for,
+            round,
+            validity,
+        ))
     }
 
     /// Releases what the round may have taken. Then starts the next round, or fails.

@@ -75,7 +75,12 @@ impl Context {
 
     pub(crate) fn next_owner(&mut self) -> Owner {
         self.owners += 1;
-        Owner::new(self.config.client_id, self.owners)
+        self.owner(self.owners)
+    }
+
+    /// The owner of this client with this counter.
+    pub(crate) fn owner(&self, counter: u64) -> Owner {
+        Owner::new(self.config.client_id, counter)
     }
 
     /// Notes how long a decided round took, and which nodes were silent. Limits the time, because the round may have waited for

@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 
 use super::context::{Context, Validity};
@@ -15,7 +16,6 @@ use crate::event::{
 use crate::keys::Keys;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::owner::Owner;
 use crate::quorum::{Decision, Group};
 use crate::request::AcquireRequest;
 use crate::time::{Instant, Ttl};
@@ -36,9 +36,8 @@ pub(crate) struct Lease {
     pub(crate) is_held: bool,
     /// The number of rounds and renewals. Answers to earlier attempts decide nothing.
     attempt: u32,
-    /// `None` without fair queues.
-    pub(crate) places: Option<Box<Places>>,
-    owner: Owner,
+    /// The [counter](crate::Owner::counter) of our owner.
+    owner: u64,
     /// When a node may still execute the acquire.
     window: AcquireWindow,
     /// The attempt that has won. Late answers to it still show which nodes have the key.
@@ -50,12 +49,8 @@ pub(crate) struct Lease {
     ttl: Ttl,
     /// Nodes that may have our key.
     may_hold: NodeSet,
-    /// Nodes that certainly do not have our key, because they were never asked or have said so.
-    missing: NodeSet,
     /// Nodes that have confirmed that they have our key.
     confirmed: NodeSet,
-    /// Nodes that were asked by script after a plain command had failed. They may have taken the lock the first time.
-    asked_again: NodeSet,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
     keys_end: Instant,
     /// The end of the longest lease that the caller has asked for. Unlike `keys_end`, it does not move while a shorter one is
@@ -63,17 +58,71 @@ pub(crate) struct Lease {
     wanted_until: Instant,
     /// When the next renewal starts, or `NEVER`.
     renew_at: Instant,
-    /// The last renewal, unless all nodes have confirmed it. Boxed, because most of the time there is none.
-    renewal: Option<Box<Renewal>>,
+    upkeep: BoxedUpkeep,
+}
+
+/// The state of a lease that is usually empty: it only matters during a renewal, after trouble with a node, or with fair queues.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Upkeep {
+    /// `None` without fair queues.
+    places: Option<Places>,
+    /// Nodes that certainly do not have our key, because they were never asked or have said so.
+    missing: NodeSet,
+    /// Nodes that were asked by script after a plain command had failed. They may have taken the lock the first time.
+    asked_again: NodeSet,
+    /// The last renewal, unless all nodes have confirmed it.
+    renewal: Option<Renewal>,
     /// Nodes that have not answered the last renewal yet.
     renewing: NodeSet,
     /// Another renewal was requested while one was open.
     renew_again: bool,
+    /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
+    reloaded: NodeSet,
     /// How many renewals have failed in a row.
     failures: u32,
+    /// Nodes that got the key back since the last renewal.
+    repaired: NodeSet,
 }
 
-/// The votes of one renewal, and the repairs that follow it.
+impl Upkeep {
+    const EMPTY: Self = Self {
+        places: None,
+        missing: NodeSet::EMPTY,
+        asked_again: NodeSet::EMPTY,
+        renewal: None,
+        renewing: NodeSet::EMPTY,
+        renew_again: false,
+        reloaded: NodeSet::EMPTY,
+        failures: 0,
+        repaired: NodeSet::EMPTY,
+    };
+}
+
+/// An [`Upkeep`] that is allocated at its first change. While it is empty, it needs no memory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct BoxedUpkeep(Option<Box<Upkeep>>);
+
+impl BoxedUpkeep {
+    fn free_if_empty(&mut self) {
+        self.0.take_if(|upkeep| **upkeep == Upkeep::EMPTY);
+    }
+}
+
+impl Deref for BoxedUpkeep {
+    type Target = Upkeep;
+
+    fn deref(&self) -> &Upkeep {
+        self.0.as_deref().unwrap_or(&Upkeep::EMPTY)
+    }
+}
+
+impl DerefMut for BoxedUpkeep {
+    fn deref_mut(&mut self) -> &mut Upkeep {
+        self.0.get_or_insert_with(|| Box::new(Upkeep::EMPTY))
+    }
+}
+
+/// The votes of one renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Renewal {
     /// The nodes that vote, and how many of them must renew the lease.
@@ -96,10 +145,6 @@ struct Renewal {
     reloaded: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
     asked_later: NodeSet,
-    /// Nodes that got the key back since the last renewal that succeeded.
-    repaired: NodeSet,
-    /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
-    reloaded_to_repair: NodeSet,
 }
 
 /// What a node answers to a renewal.
@@ -126,8 +171,6 @@ impl Renewal {
             failed: group.voters.difference(connected),
             reloaded: NodeSet::EMPTY,
             asked_later: NodeSet::EMPTY,
-            repaired: NodeSet::EMPTY,
-            reloaded_to_repair: NodeSet::EMPTY,
         }
     }
 
@@ -179,7 +222,7 @@ impl Lease {
     pub(super) fn new(
         cx: &Context,
         (id, won_in): (Id, u32),
-        request: &AcquireRequest,
+        (request, places): (&AcquireRequest, Option<Places>),
         round: &Round,
         validity: Validity,
     ) -> Self {
@@ -197,25 +240,25 @@ impl Lease {
             wanted: ttl,
             is_held: true,
             attempt: won_in,
-            places: None,
-            owner: round.owner,
+            owner: round.owner.counter(),
             window: round.window(),
             won_in,
             valid_until: validity.until,
             lost_at: validity.lost_at,
             ttl,
             may_hold: round.may_hold(),
-            missing: round.group.voters.difference(round.may_hold()),
             confirmed: round.granted,
-            asked_again: round.asked_again,
             keys_end: cx.keys_end(ttl),
             wanted_until: cx.keys_end(ttl),
             renew_at,
-            renewal: None,
-            renewing: NodeSet::EMPTY,
-            renew_again: false,
-            failures: 0,
+            upkeep: BoxedUpkeep(None),
         };
+        let missing = round.group.voters.difference(round.may_hold());
+        if places.is_some() || !missing.union(round.asked_again).is_empty() {
+            lease.upkeep.places = places;
+            lease.upkeep.missing = missing;
+            lease.upkeep.asked_again = round.asked_again;
+        }
         if !round.refused.is_empty() {
             lease.renew_early(cx);
         }
@@ -231,6 +274,11 @@ impl Lease {
             let pause = age.max(cx.config.timing.retry.pause(3));
             self.renew_by(cx.now + pause);
         }
+    }
+
+    /// Its places in the fair queues of the nodes.
+    pub(crate) fn places(&self) -> Option<&Places> {
+        self.upkeep.places.as_ref()
     }
 
     /// When the lease must be renewed or reported as lost.
@@ -257,7 +305,7 @@ impl Lease {
             RoundAnswer::Script(answer) => answer,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
             // another owner has the lock there, as the answer to `SET` has shown
-            RoundAnswer::Count(_) if self.missing.contains(node) => return,
+            RoundAnswer::Count(_) if self.upkeep.missing.contains(node) => return,
             RoundAnswer::Count(answer) | RoundAnswer::Set(answer) => {
                 answer.map(|_| AcquireReply::Granted)
             }
@@ -277,10 +325,10 @@ impl Lease {
                 | AcquireReply::TokenTooLow(_),
             )
             | Err(CommandError::NotSent(_))
-                if self.asked_again.contains(node) => {}
+                if self.upkeep.asked_again.contains(node) => {}
             Ok(_) | Err(CommandError::NotSent(_)) => {
                 self.may_hold.remove(node);
-                self.missing.insert(node);
+                self.upkeep.missing.insert(node);
                 if answer.is_ok() {
                     self.renew_early(cx);
                 }
@@ -296,7 +344,7 @@ impl Lease {
         let ends = (self.keys_end, self.window);
         let mut release = PendingRelease::new(
             self.keys.clone(),
-            self.owner,
+            cx.owner(self.owner),
             self.may_hold,
             cx.group(&self.keys, self.may_hold).needed,
             ends,
@@ -308,10 +356,11 @@ impl Lease {
             had_lost: !self.is_held,
             report_by,
         });
-        if let Some(places) = &mut self.places {
+        if let Some(mut places) = self.upkeep.places {
             // this release also takes the waiter out of its queues
             release.queue = Some(places.queue);
             places.nodes = places.nodes.difference(self.may_hold);
+            self.upkeep.places = Some(places);
         }
         release
     }
@@ -335,7 +384,7 @@ impl Lease {
     /// The renewal, if its vote is open.
     fn open_renewal(&mut self) -> Option<&mut Renewal> {
         let is_open = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
-        self.renewal.as_deref_mut().filter(is_open)
+        self.upkeep.0.as_mut()?.renewal.as_mut().filter(is_open)
     }
 
     /// Asks every connected node to renew the lease, including slow ones, whose answer may still be in time. If the renewal
@@ -350,24 +399,21 @@ impl Lease {
         let left = Ttl::nearest(self.wanted_until.duration_since(cx.now));
         self.wanted_until = self.wanted_until.max(cx.keys_end(ttl));
         // a node that has not answered may still start a lease of the former length
-        if self.renewing.is_empty() {
+        if self.upkeep.renewing.is_empty() {
             self.ttl = self.ttl.min(left);
         }
         self.ttl = self.ttl.max(ttl);
         // a node gets one renewal at a time, so that they don't pile up on a slow one
         let to = group.voters.intersection(connected);
         let mut renewal = Renewal::new(cx.now, ttl, group, connected);
-        renewal.asked_later = to.intersection(self.renewing);
-        renewal.repaired = self
-            .renewal
-            .as_ref()
-            .map_or(NodeSet::EMPTY, |it| it.repaired);
+        renewal.asked_later = to.intersection(self.upkeep.renewing);
         if cx.topology.is_cluster() {
             // a slot may come back to a node, and brings the key along
-            self.missing = NodeSet::EMPTY;
+            self.upkeep.missing = NodeSet::EMPTY;
         }
-        self.renew_again &= self.open_renewal().is_some();
-        self.renewal = Some(Box::new(renewal));
+        let is_open = self.open_renewal().is_some();
+        self.upkeep.renew_again &= is_open;
+        self.upkeep.renewal = Some(renewal);
         self.renew_at = Instant::NEVER;
         self.ask_to_renew(cx, to.difference(renewal.asked_later), false);
         self.settle_renewal(cx);
@@ -386,13 +432,14 @@ impl Lease {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
         let group = cx.group(&self.keys, connected);
-        if let Some(renewal) = &mut self.renewal
+        let renewing = self.upkeep.renewing;
+        if let Some(renewal) = &mut self.upkeep.renewal
             && renewal.outcome != Decision::Won
             && (renewal.ttl, renewal.group) == (ttl, group)
             && (renewal.outcome == Decision::Pending
                 || cx.now < renewal.started + ttl.as_duration() / 4)
         {
-            let to = renewal.retry(connected, self.renewing);
+            let to = renewal.retry(connected, renewing);
             self.renew_at = Instant::NEVER;
             self.ask_to_renew(cx, to, false);
             self.settle_renewal(cx);
@@ -403,10 +450,10 @@ impl Lease {
 
     /// Sends the present renewal to these nodes.
     fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, full_text: bool) {
-        self.renewing = self.renewing.union(to);
+        self.upkeep.renewing = self.upkeep.renewing.union(to);
         self.keys_last(cx.keys_end(self.ttl));
         cx.renewals.sent(to);
-        let (owner, ttl) = (self.owner, self.ttl);
+        let (owner, ttl) = (cx.owner(self.owner), self.ttl);
         self.send(cx, Instruction::Extend { owner, ttl }, to, full_text);
     }
 
@@ -420,7 +467,7 @@ impl Lease {
         if self.lost_at <= cx.now {
             return self.lose(cx, LeaseLostCause::Expired);
         }
-        self.renewing.remove(node);
+        self.upkeep.renewing.remove(node);
         if self.attempt != attempt {
             self.keys_last(cx.keys_end(self.ttl));
             if let Some(renewal) = self.open_renewal()
@@ -434,7 +481,8 @@ impl Lease {
             }
             return;
         }
-        let Some(renewal) = &mut self.renewal else {
+        let upkeep = &mut *self.upkeep;
+        let Some(renewal) = &mut upkeep.renewal else {
             return;
         };
         if answer.as_ref().is_err_and(CommandError::wants_script) && renewal.reloaded.insert(node) {
@@ -451,11 +499,11 @@ impl Lease {
             // even if too few replicas have the renewal, this node has our key
             Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
                 self.may_hold.insert(node);
-                self.missing.remove(node);
+                upkeep.missing.remove(node);
                 self.confirmed.insert(node);
             }
             Ok(ExtendReply::HeldByOther(_) | ExtendReply::Missing) => {
-                self.missing.insert(node);
+                upkeep.missing.insert(node);
             }
             Err(_) => {}
         }
@@ -477,11 +525,13 @@ impl Lease {
     fn settle_renewal(&mut self, cx: &mut Context) {
         self.conclude_renewal(cx);
         self.end_without_quorum(cx);
-        self.renewal
+        self.upkeep
+            .renewal
             .take_if(|it| it.outcome == Decision::Won && it.renewed == it.group.voters);
-        if self.is_held && self.renew_again && self.open_renewal().is_none() {
+        if self.is_held && self.upkeep.renew_again && self.open_renewal().is_none() {
             self.renew(cx);
         }
+        self.upkeep.free_if_empty();
     }
 
     fn conclude_renewal(&mut self, cx: &mut Context) {
@@ -503,17 +553,12 @@ impl Lease {
             Decision::Won if validity.is_some() => Decision::Won,
             Decision::Lost | Decision::Won => Decision::Lost,
         };
-        let decided = *renewal;
-        if decided.outcome == Decision::Won {
-            // the event below reports these repairs
-            renewal.repaired = NodeSet::EMPTY;
-        }
-        let renewal = decided;
+        let renewal = *renewal;
         self.renew_at = Instant::NEVER;
         if let (Decision::Won, Some(validity)) = (renewal.outcome, validity) {
             self.valid_until = self.valid_until.max(validity.until);
             self.lost_at = self.lost_at.max(validity.lost_at);
-            self.failures = 0;
+            self.upkeep.failures = 0;
             if self.auto_extend {
                 self.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
             }
@@ -525,21 +570,21 @@ impl Lease {
                 user_data,
                 valid_until: self.valid_until,
                 extended: renewal.renewed,
-                repaired: renewal.repaired,
+                repaired: core::mem::take(&mut self.upkeep.repaired),
             }));
             self.repair(cx, renewal.missing);
             return;
         }
-        self.failures += 1;
+        self.upkeep.failures += 1;
         if self.auto_extend {
             let timing = cx.config.timing;
             let to_ask = renewal.failed.union(renewal.asked_later);
             let came_too_late = renewal.decision() == Decision::Won;
             self.renew_at = if is_reachable(to_ask) || came_too_late {
-                cx.now + cx.random.jitter(timing.retry.pause(self.failures))
+                cx.now + cx.random.jitter(timing.retry.pause(self.upkeep.failures))
             } else if cx.topology.is_cluster() {
                 // another node may have the key by now; the client asks for the map of slots with the same pauses
-                cx.now + cx.random.jitter(timing.refresh.pause(self.failures))
+                cx.now + cx.random.jitter(timing.refresh.pause(self.upkeep.failures))
             } else {
                 // no node can be asked now; `on_voter_back` renews earlier if one connects again
                 self.lost_at
@@ -558,10 +603,10 @@ impl Lease {
     /// Ends the lease at once if the nodes that may still have our key are too few for a quorum, because the key was deleted or
     /// lost, or another owner has it. No renewal could succeed, and another client may already have the lock.
     fn end_without_quorum(&mut self, cx: &mut Context) {
-        let Some(renewal) = &self.renewal else {
+        let Some(renewal) = &self.upkeep.renewal else {
             return;
         };
-        if renewal.group.suffices_without(self.missing) {
+        if renewal.group.suffices_without(self.upkeep.missing) {
             return;
         }
         let is_overtaken = renewal.held_by_other.len() >= renewal.group.needed;
@@ -578,14 +623,15 @@ impl Lease {
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
         let nodes = nodes.intersection(cx.nodes.voting);
         self.may_hold = self.may_hold.union(nodes);
-        self.missing = self.missing.difference(nodes);
+        self.upkeep.missing = self.upkeep.missing.difference(nodes);
+        self.upkeep.reloaded = self.upkeep.reloaded.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
         self.ask_to_repair(cx, nodes, false);
     }
 
     fn ask_to_repair(&self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
         let claim = Claim {
-            owner: self.owner,
+            owner: cx.owner(self.owner),
             ttl: self.ttl,
             token: None,
             deadline: Instant::NEVER,
@@ -600,21 +646,22 @@ impl Lease {
         node: NodeId,
         answer: &Result<AcquireReply, CommandError>,
     ) {
-        if let Some(renewal) = &mut self.renewal {
-            let wants_script = answer.as_ref().is_err_and(CommandError::wants_script);
-            if wants_script && renewal.reloaded_to_repair.insert(node) {
-                return self.ask_to_repair(cx, node.into(), true);
-            }
-            if *answer == Ok(AcquireReply::Granted) {
-                renewal.repaired.insert(node);
-            }
+        if answer.as_ref().is_err_and(CommandError::wants_script)
+            && self.upkeep.reloaded.insert(node)
+        {
+            self.ask_to_repair(cx, node.into(), true);
+            return;
         }
         match answer {
-            Ok(AcquireReply::Granted | AcquireReply::TooFewReplicas { .. }) => {
+            Ok(AcquireReply::Granted) => {
+                self.upkeep.repaired.insert(node);
+                self.confirmed.insert(node);
+            }
+            Ok(AcquireReply::TooFewReplicas { .. }) => {
                 self.confirmed.insert(node);
             }
             Ok(AcquireReply::HeldByOther(_)) => {
-                self.missing.insert(node);
+                self.upkeep.missing.insert(node);
                 self.renew_early(cx);
                 // we may still have some of several keys there, as the release will show
                 if !self.keys.are_several() {
@@ -633,7 +680,7 @@ impl Lease {
         if !votes || !cx.topology.concerns(self.keys.first(), node) {
             return;
         }
-        let needs_renewal = self.failures > 0 || !self.may_hold.contains(node);
+        let needs_renewal = self.upkeep.failures > 0 || !self.may_hold.contains(node);
         let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
@@ -666,7 +713,7 @@ impl Lease {
             return false;
         }
         let fresh = renewal.retarget(to, cx.nodes.connected);
-        self.renewing = NodeSet::EMPTY;
+        self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
         self.settle_renewal(cx);
         true
@@ -675,8 +722,8 @@ impl Lease {
     /// Requests a new length of the lease. Returns true if an open renewal must end first.
     pub(crate) fn extend(&mut self, ttl: Ttl) -> bool {
         self.wanted = ttl;
-        self.renew_again = self.open_renewal().is_some();
-        self.renew_again
+        self.upkeep.renew_again = self.open_renewal().is_some();
+        self.upkeep.renew_again
     }
 
     /// Reports that the lock is lost. Releases nothing yet: the holder may still have to stop its work, and the rest of the lease
@@ -701,7 +748,11 @@ impl Lease {
     fn send(&self, cx: &mut Context, instruction: Instruction, to: NodeSet, full_text: bool) {
         let keys = self.keys.clone();
         cx.send(Command {
-            asking: self.renewal.as_ref().is_some_and(|it| it.redirects.asking),
+            asking: self
+                .upkeep
+                .renewal
+                .as_ref()
+                .is_some_and(|it| it.redirects.asking),
             full_text,
             ..Command::new((self.id, self.attempt), to, keys, instruction)
         });

@@ -34,7 +34,7 @@ pub(super) struct TableEntry {
 enum Stage {
     /// With its name in [`Table::acquisitions`].
     Acquiring(Id),
-    /// [`Table::change`] removes the entry.
+    /// Only for a moment: this makes [`Table::change`] remove the entry.
     Ended,
     Granted(Lease),
 }
@@ -86,7 +86,7 @@ impl<'a> LockView<'a> {
     /// Its places in the fair queues of the nodes.
     pub(super) fn places(self) -> Option<&'a Places> {
         let waiting = self.acquisition.and_then(|it| it.places.as_ref());
-        waiting.or(self.lease.and_then(|it| it.places.as_deref()))
+        waiting.or(self.lease.and_then(Lease::places))
     }
 }
 
