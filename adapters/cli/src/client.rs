@@ -119,7 +119,11 @@ impl Clients {
             } else {
                 builder
             };
-            Ok((keys, start(builder)?))
+            let mut client = start(builder)?;
+            if let Some(shard) = &keys.group.shard {
+                client = client.shard(&**shard);
+            }
+            Ok((keys, client))
         };
         let all = groups.into_iter().map(connect).collect::<Result<_, _>>()?;
         Ok(Self { all })
@@ -134,13 +138,10 @@ impl Clients {
 
     /// A request for all keys as one lock.
     pub(crate) fn request(&self) -> MultiRequest {
-        let requests = self.all.iter().map(|(GroupKeys { group, keys }, client)| {
-            let request = lock_across(client, keys.iter().cloned());
-            match &group.shard {
-                Some(shard) => request.shard(&**shard),
-                None => request,
-            }
-        });
+        let requests = self
+            .all
+            .iter()
+            .map(|(it, client)| lock_across(client, it.keys.iter().cloned()));
         requests.fold(MultiRequest::new([]), MultiRequest::and)
     }
 
@@ -148,15 +149,7 @@ impl Clients {
     pub(crate) fn requests(&self) -> impl Iterator<Item = Request> {
         self.all
             .iter()
-            .flat_map(|(GroupKeys { group, keys }, client)| {
-                keys.iter().map(|key| {
-                    let request = client.lock(key);
-                    match &group.shard {
-                        Some(shard) => request.shard(&**shard),
-                        None => request,
-                    }
-                })
-            })
+            .flat_map(|(it, client)| it.keys.iter().map(|key| client.lock(key)))
     }
 
     /// The client that has this part of the lock.

@@ -27,8 +27,20 @@ pub struct Client {
 impl Client {
     pub(crate) fn new(state: Arc<ClientState>) -> Self {
         Self {
-            handle: Arc::new(Handle { state }),
+            handle: Arc::new(Handle { state, shard: None }),
         }
+    }
+
+    /// A clone of this client that names a shard in its errors and guards. This is for programs that spread their keys over
+    /// several clients.
+    #[must_use]
+    pub fn shard(&self, name: impl Into<Arc<str>>) -> Self {
+        let unnamed = self.handle.shard.as_ref().map_or(&self.handle, |it| &it.1);
+        let handle = Arc::new(Handle {
+            state: Arc::clone(&self.handle.state),
+            shard: Some((name.into(), Arc::clone(unnamed))),
+        });
+        Self { handle }
     }
 
     /// Starts a request for the lock `key`.
@@ -240,7 +252,7 @@ impl Request {
 impl PartialEq for Client {
     /// Whether both are clones of one client.
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.handle, &other.handle)
+        Arc::ptr_eq(&self.handle.state, &other.handle.state)
     }
 }
 

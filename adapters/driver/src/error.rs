@@ -218,7 +218,7 @@ pub enum RunError {
 pub struct Refusal {
     /// The keys of the request.
     pub keys: Keys,
-    /// The name of the shard, if [`Request::shard`](crate::Request::shard) has set one.
+    /// The name of the shard, if [`Client::shard`](crate::Client::shard) has set one.
     pub shard: Option<Arc<str>>,
     /// The time since the request.
     pub waited: Duration,

@@ -33,10 +33,13 @@ use crate::watched::{Wakers, wake};
 pub struct Guard {
     handle: Arc<Handle>,
     state: Arc<LockState>,
-    shard: Option<Arc<str>>,
-    owner: Owner,
-    token: Option<FencingToken>,
-    grant: Grant,
+    // The facts of the grant. They are packed, because a program may hold many locks.
+    owner_counter: u64,
+    token: FencingToken,
+    has_token: bool,
+    rounds: u32,
+    waited_ns: u64,
+    nodes: NodeNames,
     /// The client's task has reported the release.
     is_released: bool,
 }
@@ -53,24 +56,16 @@ pub struct Grant {
 }
 
 impl Guard {
-    pub(crate) fn new(
-        handle: Arc<Handle>,
-        state: Arc<LockState>,
-        shard: Option<Arc<str>>,
-        acquired: &Acquired,
-    ) -> Self {
-        let grant = Grant {
-            rounds: acquired.rounds,
-            waited: acquired.waited,
-            nodes: NodeNames::new(acquired.granted, &handle.state.names()),
-        };
+    pub(crate) fn new(handle: Arc<Handle>, state: Arc<LockState>, acquired: &Acquired) -> Self {
         Self {
+            owner_counter: acquired.owner.counter(),
+            token: acquired.token.unwrap_or(FencingToken::MAX),
+            has_token: acquired.token.is_some(),
+            rounds: acquired.rounds,
+            waited_ns: u64::try_from(acquired.waited.as_nanos()).unwrap_or(u64::MAX),
+            nodes: NodeNames::new(acquired.granted, &handle.state.names()),
             handle,
             state,
-            shard,
-            owner: acquired.owner,
-            token: acquired.token,
-            grant,
             is_released: false,
         }
     }
@@ -200,8 +195,12 @@ impl Guard {
 
     /// How the lock was granted.
     #[must_use]
-    pub const fn grant(&self) -> &Grant {
-        &self.grant
+    pub fn grant(&self) -> Grant {
+        Grant {
+            rounds: self.rounds,
+            waited: Duration::from_nanos(self.waited_ns),
+            nodes: self.nodes.clone(),
+        }
     }
 
     /// The key of the lock, or its first key.
@@ -216,24 +215,24 @@ impl Guard {
         &self.state.keys
     }
 
-    /// The name of the shard, if [`Request::shard`](crate::Request::shard) has set one.
+    /// The name of the shard, if [`Client::shard`](crate::Client::shard) has set one.
     #[must_use]
-    pub const fn shard(&self) -> Option<&Arc<str>> {
-        self.shard.as_ref()
+    pub fn shard(&self) -> Option<&Arc<str>> {
+        self.handle.shard()
     }
 
     /// The text that the nodes store under the key.
     #[must_use]
-    pub const fn owner(&self) -> Owner {
-        self.owner
+    pub fn owner(&self) -> Owner {
+        Owner::new(self.handle.state.id, self.owner_counter)
     }
 
     /// The fencing token. It is larger than the token of every earlier holder, and renewals do not change it. Send it with
     /// each write to the resource that the lock protects: the resource can then refuse a token that is lower than the
     /// highest one so far. `None` with [`Fencing::Off`](crate::Fencing).
     #[must_use]
-    pub const fn token(&self) -> Option<FencingToken> {
-        self.token
+    pub fn token(&self) -> Option<FencingToken> {
+        self.has_token.then_some(self.token)
     }
 
     /// The length of the lease that was last requested.

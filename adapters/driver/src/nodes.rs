@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     fn names(members: &[usize]) -> NodeNames {
-        let all: AllNames = ["a:1", "b:2", "c:3"].map(str::to_owned).into();
+        let all: AllNames = Arc::new(["a:1", "b:2", "c:3"].map(str::to_owned).into());
         NodeNames::new(
             members
                 .iter()

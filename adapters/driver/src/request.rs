@@ -34,7 +34,6 @@ const OWN_LOCK: Duration = Duration::from_secs(10);
 pub struct Request {
     pub(crate) handle: Arc<Handle>,
     keys: Result<Keys, KeysError>,
-    shard: Option<Arc<str>>,
     pub(crate) ttl: Duration,
     auto_extend: bool,
     pub(crate) adopts: Option<Detached>,
@@ -47,17 +46,10 @@ impl Request {
             ttl: DEFAULT_TTL.min(handle.state.max_ttl),
             handle,
             keys,
-            shard: None,
             auto_extend: true,
             adopts: None,
             fairness: None,
         }
-    }
-
-    /// Names the shard of the lock in errors, for programs that spread their keys over several clients.
-    pub fn shard(mut self, name: impl Into<Arc<str>>) -> Self {
-        self.shard = Some(name.into());
-        self
     }
 
     /// Sets the length of the lease, in whole milliseconds (default 10 s, or [`max_ttl`](crate::Builder::max_ttl) if that is
@@ -143,7 +135,7 @@ impl Request {
         let keys = self.keys()?;
         Ok(Refusal {
             keys: keys.clone(),
-            shard: self.shard.clone(),
+            shard: self.handle.shard().cloned(),
             waited,
             needed: client.votes_needed,
             nodes: client.voters,
@@ -256,9 +248,8 @@ impl PendingLock<'_> {
     }
 
     fn guard(&self, acquired: &Acquired) -> Guard {
-        let Request { handle, shard, .. } = self.request;
-        let (handle, state) = (Arc::clone(handle), Arc::clone(&self.state));
-        Guard::new(handle, state, shard.clone(), acquired)
+        let handle = Arc::clone(&self.request.handle);
+        Guard::new(handle, Arc::clone(&self.state), acquired)
     }
 
     fn refused(&self, failed: AcquireFailed, waited: Duration) -> AcquireError {

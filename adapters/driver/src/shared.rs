@@ -14,8 +14,8 @@ use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use quorlock_core::{
-    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, LockId, NodeId, NodeSet,
-    RequestError, Ttl, UnknownLock,
+    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, Instant, LockId, NodeId,
+    NodeSet, RequestError, Ttl, UnknownLock,
     event::{Closed, Inspected},
 };
 use rustc_hash::FxHashMap;
@@ -39,7 +39,7 @@ const FLUSH: Duration = Duration::from_secs(2);
 const SEND: Duration = Duration::from_millis(50);
 
 /// The names of all nodes of a client, in the order of their configuration.
-pub(crate) type AllNames = Arc<[String]>;
+pub(crate) type AllNames = Arc<Vec<String>>;
 
 /// Counts the changes of nodes. `ended` means that the client's task has ended.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,18 +52,30 @@ pub(crate) struct NodeChanges {
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) state: Arc<ClientState>,
+    /// The name from [`Client::shard`](crate::Client::shard), and the handle that was given this name.
+    pub(crate) shard: Option<(Arc<str>, Arc<Self>)>,
+}
+
+impl Handle {
+    pub(crate) fn shard(&self) -> Option<&Arc<str>> {
+        self.shard.as_ref().map(|(name, _)| name)
+    }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.state.close(FLUSH);
-        self.state.flush(SEND);
+        // otherwise, the handle without a name is still there
+        if self.shard.is_none() {
+            self.state.close(FLUSH);
+            self.state.flush(SEND);
+        }
     }
 }
 
 pub(crate) struct ClientState {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: CoreClock,
+    pub(crate) id: ClientId,
     pub(crate) votes_needed: usize,
     /// The number of nodes that vote on a key.
     pub(crate) voters: usize,
@@ -122,6 +134,7 @@ impl ClientState {
         Self {
             runtime,
             clock,
+            id: config.client_id,
             votes_needed,
             voters: if is_cluster { 1 } else { config.nodes.len() },
             is_cluster,
@@ -464,7 +477,7 @@ impl fmt::Debug for ClientState {
 fn names_of(core: &CoreClient) -> AllNames {
     let nodes = (0..).map_while(NodeId::new);
     let names = nodes.map_while(|node| core.name(node).map(str::to_owned));
-    names.collect()
+    Arc::new(names.collect())
 }
 
 /// The result of one call of [`ClientState::inspect`], once there is one.

@@ -86,12 +86,6 @@ impl MultiRequest {
         self
     }
 
-    /// Names the shard of all parts; see [`Request::shard`].
-    pub fn shard(self, name: impl Into<Arc<str>>) -> Self {
-        let name = name.into();
-        self.each(|part| part.shard(Arc::clone(&name)))
-    }
-
     /// Sets the lease of each part; see [`Request::ttl`].
     pub fn ttl(self, ttl: Duration) -> Self {
         self.each(|part| part.ttl(ttl))

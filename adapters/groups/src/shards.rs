@@ -58,9 +58,10 @@ impl Shards {
     ) -> Result<Self, ShardsError> {
         let shards: Arc<[Shard]> = shards
             .into_iter()
-            .map(|(name, client)| Shard {
-                name: Arc::from(name.into()),
-                client,
+            .map(|(name, client)| {
+                let name = Arc::from(name.into());
+                let client = client.shard(Arc::clone(&name));
+                Shard { name, client }
             })
             .collect();
         let mut seen = BTreeSet::new();
@@ -78,8 +79,8 @@ impl Shards {
     /// # Errors
     /// The placement does not work for this key.
     pub fn lock(&self, key: impl AsRef<[u8]>) -> Result<Request, PlacementError> {
-        let (name, client) = self.shard(key.as_ref())?;
-        Ok(client.lock(key).shard(Arc::clone(name)))
+        let (_, client) = self.shard(key.as_ref())?;
+        Ok(client.lock(key))
     }
 
     /// Starts a request for one lock on all of `keys`, each on its own shard: all or none. The keys of a shard are one part, and
@@ -112,8 +113,7 @@ impl Shards {
             placed.entry(index).or_default().push(key);
         }
         let of_shard = |(index, keys): (usize, Vec<Bytes>)| {
-            let Shard { name, client } = self.shards.get(index)?;
-            Some(lock_across(client, keys).shard(Arc::clone(name)))
+            Some(lock_across(&self.shards.get(index)?.client, keys))
         };
         let parts = placed.into_iter().filter_map(of_shard);
         Ok(parts.fold(MultiRequest::new([]), MultiRequest::and))
