@@ -16,7 +16,7 @@ pub(crate) struct LockState {
 /// What the client knows about a lock.
 #[derive(Debug)]
 pub(crate) struct LockProgress {
-    /// The core's name for the lock. Until the core has accepted the request, no lock has this name.
+    /// The core's name for the lock. Until the core has accepted the request, a placeholder that matches no lock.
     pub(crate) id: LockId,
     /// The end of validity; `NEVER` until the lock is granted.
     pub(crate) valid_until: Instant,
@@ -102,7 +102,7 @@ impl LockProgress {
         self.ended.get_or_insert(cause);
     }
 
-    /// Why the lock is not held at `now`, or `None` while it is held or still being acquired.
+    /// Why the lock has ended at `now`, if it has. A refusal does not count.
     pub(crate) fn lost(&self, now: Instant) -> Option<LostCause> {
         let expired = (self.valid_until <= now).then_some(LostCause::Expired);
         self.ended.or(expired)

@@ -7,9 +7,8 @@
 //! If there are many callers, each one only leaves its submission in the inbox, and the task passes all of them to the core. So
 //! callers do not wait for the mutex of the core while the task reads replies.
 //!
-//! Outcomes are large, and callers take them at once. So they wait in one table, and a held lock needs no room for them.
-//!
-//! Both have a mutex of their own. Code that also needs the mutex of the core takes that one first.
+//! An outcome is large, and is needed only until its caller has read it. So the outcomes of all locks share one table, and a
+//! held lock needs no room for one.
 
 use core::task::{Context, Poll, Waker};
 use core::{mem, ptr};
@@ -23,7 +22,7 @@ use rustc_hash::FxHashMap;
 use crate::lock_state::LockState;
 use crate::watched::Wakers;
 
-/// What a caller wants from the core. An [`Outcome`] follows.
+/// What a caller wants from the core. The caller then waits for the [`Outcome`] of its lock.
 pub(crate) enum Submission {
     Acquire(AcquireRequest, Arc<LockState>),
     Release(LockId),
@@ -36,7 +35,7 @@ pub(crate) struct Inbox(Mutex<InboxState>);
 #[derive(Default)]
 struct InboxState {
     submissions: Vec<Submission>,
-    /// While this is false, callers call the core themselves.
+    /// The task opens the inbox while it has results for many callers. Otherwise, callers call the core themselves.
     is_open: bool,
     /// `None` before the task has run, and after it has ended.
     waker: Option<Waker>,
@@ -96,13 +95,13 @@ impl InboxState {
 
 /// What became of an acquisition or a release.
 pub(crate) enum Outcome {
-    /// The client was closed during the acquisition, or its task has ended.
+    /// The client's task has ended, or the client was closed before the lock was granted.
     Closed,
     Granted(Acquired),
     /// The core has not accepted the request.
     Invalid(RequestError),
     /// Another guard of this client may hold the lock. The acquisition goes on, and another outcome follows.
-    Queued,
+    MayBeHeldHere,
     Refused(AcquireFailed),
     Released(Released),
 }

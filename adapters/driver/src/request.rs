@@ -151,11 +151,13 @@ impl Request {
         let outcome = pending.outcome().await;
         self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
+        let waited = now.duration_since(pending.requested);
         let lost = pending.state.read(|progress| progress.lost(now));
         match (outcome, lost) {
             (Outcome::Granted(acquired), None) => {
                 pending.wanted = false;
-                Ok(pending.guard(&acquired))
+                // the core does not know how long the request was in the inbox
+                Ok(pending.guard(&Acquired { waited, ..acquired }))
             }
             (Outcome::Invalid(fault), _) => {
                 pending.wanted = false;
@@ -163,7 +165,7 @@ impl Request {
             }
             (Outcome::Refused(failed), _) => {
                 pending.wanted = false;
-                Err(pending.refused(failed, now.duration_since(pending.requested)))
+                Err(pending.refused(failed, waited))
             }
             (_, None | Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released)) => {
                 Err(AcquireError::Closed)
@@ -225,7 +227,7 @@ impl PendingLock<'_> {
         let mut warn_at = None;
         poll_fn(|cx| {
             while let Poll::Ready(outcome) = client.outcomes.poll(&self.state, cx) {
-                let Outcome::Queued = outcome else {
+                let Outcome::MayBeHeldHere = outcome else {
                     return Poll::Ready(outcome);
                 };
                 warn_at = Some(client.runtime.now() + OWN_LOCK);

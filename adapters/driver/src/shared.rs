@@ -1,8 +1,8 @@
 //! The state that the handles, the guards and the task of one client share.
 //!
-//! One mutex protects the core and the table of locks. It is held only while the core works: no system call, no foreign code
-//! and no waker runs under it. Another mutex protects the connections; only reads and writes that never block run under it.
-//! Code that needs both takes the mutex of the connections first.
+//! One mutex protects the core and the table of locks. It is held only while the core works: no system call runs under it, and no
+//! task is woken. Another mutex protects the connections; only reads and writes that never block run under it. The order of
+//! the mutexes is: connections, core, and then one of the [mailboxes](crate::mailbox) or the state of a lock.
 
 use core::convert::Infallible;
 use core::task::Context;
@@ -188,8 +188,8 @@ impl ClientState {
         wake(&mut wakers);
     }
 
-    /// Passes the submissions in the inbox to the core. Every other call of the core comes after this, so that it can't overtake
-    /// them.
+    /// Passes the submissions in the inbox to the core. Do this before any call that changes a lock, so that the call does not
+    /// overtake them.
     pub(crate) fn empty_inbox(&self, shared: &mut Shared, now: Instant, wakers: &mut Wakers) {
         let mut submissions = self.inbox.take(mem::take(&mut shared.submissions));
         for submission in submissions.drain(..) {
@@ -209,9 +209,9 @@ impl ClientState {
             Submission::Acquire(request, state) => match shared.acquire(now, request) {
                 Ok(lock) => {
                     state.progress.update(wakers, |progress| progress.id = lock);
-                    // a lock of several keys waits in no queue
+                    // the core does not know whom a lock of several keys waits for
                     if state.keys.are_several() || shared.core.is_queued(lock) {
-                        self.outcomes.put(&state, Outcome::Queued, wakers);
+                        self.outcomes.put(&state, Outcome::MayBeHeldHere, wakers);
                     }
                     shared.locks.insert(lock, state);
                 }
@@ -260,6 +260,9 @@ impl ClientState {
             shared.locks.remove(&lock);
             state.end(LostCause::Released, wakers);
             shared.core.cancel(now, lock);
+            if !shared.has_several_locks() {
+                self.inbox.set_open(false);
+            }
             shared.locks.is_empty()
         });
         self.outcomes.forget(state);
@@ -368,7 +371,7 @@ impl ClientState {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `work` with the core and the current time, and then wakes the tasks that it has named.
+    /// Empties the inbox, calls `work` with the core and the current time, and then wakes the tasks that it has named.
     ///
     /// If there are no other requests to gather, the caller writes to the nodes itself, and the client's task sleeps until
     /// they answer. That saves a switch between threads.
@@ -382,7 +385,7 @@ impl ClientState {
         self.empty_inbox(&mut shared, now, &mut wakers);
         let result = work(&mut shared, now, &mut wakers);
         let mut is_sent = true;
-        if (shared.is_quiet || shared.locks.len() <= 1) && shared.needs_task(now) {
+        if (shared.is_quiet || !shared.has_several_locks()) && shared.needs_task(now) {
             shared.is_quiet = false;
             drop(shared);
             is_sent = self.send() == Some(true);
@@ -456,6 +459,11 @@ impl Shared {
     fn needs_task(&self, now: Instant) -> bool {
         let due = self.core.poll_timeout().unwrap_or(Instant::NEVER);
         self.runs_at.is_none_or(|at| at <= now || due < at)
+    }
+
+    /// Without several locks, there are no requests to gather.
+    pub(crate) fn has_several_locks(&self) -> bool {
+        self.locks.len() > 1
     }
 
     /// Whether the client has a lock, waits for one, or releases one.

@@ -240,8 +240,10 @@ impl Driver {
         if effects.callers() > 0 {
             self.is_quiet = effects.callers() <= FEW;
             shared.is_quiet = self.is_quiet;
-            self.client.inbox.set_open(!self.is_quiet);
         }
+        self.client
+            .inbox
+            .set_open(!self.is_quiet && shared.has_several_locks());
         now
     }
 

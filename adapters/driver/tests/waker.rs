@@ -260,6 +260,33 @@ fn a_request_in_the_inbox_wakes_the_task_and_so_does_its_error() {
 }
 
 #[test]
+fn after_a_burst_a_lone_caller_writes_again() {
+    for is_dropped in [false, true] {
+        let (runtime, client, mut task, guards) = busy();
+        if is_dropped {
+            drop(guards);
+        } else {
+            let releases = guards.into_iter().map(|it| Polled::start(it.release()));
+            let mut releases: Vec<_> = releases.collect();
+            task.run_until(releases.first().unwrap());
+            assert!(releases.iter_mut().all(|it| it.poll().is_some()));
+        }
+        runtime.with(|it| it.writes = 0);
+        let _caller = acquire(&client, 50, LONG);
+        assert_eq!(runtime.with(|it| it.writes), 1, "dropped: {is_dropped}");
+    }
+}
+
+#[test]
+fn the_time_in_the_inbox_counts_as_waiting() {
+    let (_runtime, client, mut task, _guards) = busy();
+    let mut caller = acquire(&client, 50, LONG);
+    thread::sleep(SHORT * 50);
+    task.run_until(&caller);
+    assert!(caller.poll().unwrap().grant().waited >= SHORT * 50);
+}
+
+#[test]
 fn a_cancel_does_not_overtake_its_request_in_the_inbox() {
     let (_runtime, client, mut task, _guards) = busy();
     drop(acquire(&client, 50, LONG));
