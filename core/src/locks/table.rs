@@ -19,9 +19,9 @@ pub(super) struct Table {
     pub(super) entries: Slab<TableEntry>,
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
-    /// Locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so that
-    /// later locks reuse their memory.
-    alone: BTreeMap<u8, Vec<(u8, Id)>>,
+    /// The indices of locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so
+    /// that later locks reuse their memory.
+    alone: BTreeMap<u8, Vec<(u8, u32)>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -112,8 +112,10 @@ impl Table {
             if !has_queue && !request.keys.are_several() {
                 let [high, low] = crc16(0, request.keys.first()).to_be_bytes();
                 let similar = self.alone.entry(high).or_default();
-                if similar.iter().all(|(other, _)| *other != low) {
-                    similar.push((low, id));
+                if similar.iter().all(|(other, _)| *other != low)
+                    && let Ok(index) = id.index().try_into()
+                {
+                    similar.push((low, index));
                     position = Position::Alone([high, low]);
                 }
             }
@@ -222,7 +224,8 @@ impl Table {
     /// The lock that is alone with this key.
     pub(super) fn alone_with(&self, key: &[u8]) -> Option<Id> {
         let [high, low] = crc16(0, key).to_be_bytes();
-        let (_, id) = *self.alone.get(&high)?.iter().find(|(it, _)| *it == low)?;
+        let (_, index) = *self.alone.get(&high)?.iter().find(|(it, _)| *it == low)?;
+        let id = self.entries.id_at(index as usize)?;
         (self.get(id).keys()?.first() == key).then_some(id)
     }
 
