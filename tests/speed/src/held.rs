@@ -55,10 +55,10 @@ pub(crate) fn hold(subject: Subject, urls: &[String]) {
     });
 }
 
-/// Bytes of this process that are in memory.
+/// Bytes of this process that are in memory. `VmRSS` would only be an estimate.
 fn resident() -> f64 {
-    let text = fs::read_to_string("/proc/self/status").expect("the status of this process");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let text = fs::read_to_string("/proc/self/smaps_rollup").expect("the memory of this process");
+    let line = text.lines().find_map(|line| line.strip_prefix("Rss:"));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
     kilobytes
         .and_then(|it| it.parse::<f64>().ok())
