@@ -44,6 +44,8 @@ pub struct Guard {
     is_released: bool,
 }
 
+const _: () = assert!(size_of::<Guard>() <= 64);
+
 /// How a lock was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {

@@ -19,7 +19,7 @@ pub(super) struct Table {
     pub(super) entries: Slab<TableEntry>,
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
-    /// The indices of locks that are [`Position::Alone`], by the two bytes of the checksum of their keys. Empty lists stay, so
+    /// The indices of locks that are [`Position::Alone`] with a checksum, by its two bytes. Empty lists stay, so
     /// that later locks reuse their memory.
     alone: BTreeMap<u8, Vec<(u8, u32)>>,
 }
@@ -29,6 +29,9 @@ pub(super) struct TableEntry {
     stage: Stage,
     position: Position,
 }
+
+// Each held lock has an entry. `quorlock-speed held` measures the total.
+const _: () = assert!(size_of::<TableEntry>() <= 168);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Stage {
@@ -42,18 +45,19 @@ enum Stage {
 /// Where a lock stands among the locks of this client that want the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Position {
-    /// No other lock wants the key, which has this checksum. So the key needs no queue yet.
-    Alone([u8; 2]),
+    /// It waits for no other lock, and no other lock waits for it. If it has the checksum of its key here, the next lock that
+    /// wants the key finds it by that, and puts it at the front of a new queue.
+    Alone(Option<[u8; 2]>),
     InQueue(Id),
-    /// It waits for no other lock, and no other lock waits for it.
-    Outside,
 }
 
 impl Position {
+    const OUTSIDE: Self = Self::Alone(None);
+
     const fn queue(self) -> Option<Id> {
         match self {
             Self::InQueue(queue) => Some(queue),
-            Self::Alone(_) | Self::Outside => None,
+            Self::Alone(_) => None,
         }
     }
 }
@@ -107,7 +111,7 @@ impl Table {
         has_queue: bool,
         cx: &Context,
     ) -> (Id, bool) {
-        let mut position = Position::Outside;
+        let mut position = Position::OUTSIDE;
         let id = self.entries.insert(|id| {
             if !has_queue && !request.keys.are_several() {
                 let [high, low] = crc16(0, request.keys.first()).to_be_bytes();
@@ -116,7 +120,7 @@ impl Table {
                     && let Ok(index) = id.index().try_into()
                 {
                     similar.push((low, index));
-                    position = Position::Alone([high, low]);
+                    position = Position::Alone(Some([high, low]));
                 }
             }
             let acquisition = self
@@ -127,7 +131,7 @@ impl Table {
                 position,
             }
         });
-        (id, position != Position::Outside)
+        (id, position != Position::OUTSIDE)
     }
 
     /// Finds a lock to read it.
@@ -231,7 +235,7 @@ impl Table {
 
     /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more. Returns its former queue.
     pub(super) fn set_queue(&mut self, id: Id, queue: Option<Id>) -> Option<Id> {
-        let position = queue.map_or(Position::Outside, Position::InQueue);
+        let position = queue.map_or(Position::OUTSIDE, Position::InQueue);
         let former = self.change(id, |entry, _| {
             Some(mem::replace(&mut entry.position, position))
         })?;
@@ -241,7 +245,7 @@ impl Table {
 
     /// A lock has left this position. If it was alone, other locks may use its checksum again.
     fn leave(&mut self, position: Position) {
-        if let Position::Alone([high, low]) = position
+        if let Position::Alone(Some([high, low])) = position
             && let Some(similar) = self.alone.get_mut(&high)
         {
             similar.retain(|(other, _)| *other != low);

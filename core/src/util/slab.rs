@@ -1,29 +1,30 @@
 //! A table whose entries have unique names and a timer each.
 
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 
 use super::timers::Timers;
 use crate::time::Instant;
 
-/// The name of an entry: its index, and how many entries were there before.
+/// The name of an entry: its index, and which entry it is at this index, counted from 1. So an `Option<Id>` needs no more room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Id {
     index: u32,
-    generation: u32,
+    generation: NonZeroU32,
 }
 
 impl Id {
     /// No entry has this name.
     pub(crate) const NONE: Self = Self {
         index: u32::MAX,
-        generation: u32::MAX,
+        generation: NonZeroU32::MAX,
     };
 
     /// The name for an index without generations, such as that of a node.
     pub(crate) const fn of_place(index: u32) -> Self {
         Self {
             index,
-            generation: 0,
+            generation: NonZeroU32::MIN,
         }
     }
 
@@ -32,14 +33,14 @@ impl Id {
     }
 
     pub(crate) const fn to_bits(self) -> u64 {
-        (self.generation as u64) << 32 | self.index as u64
+        (self.generation.get() as u64 - 1) << 32 | self.index as u64
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the halves of the number")]
     pub(crate) const fn from_bits(bits: u64) -> Self {
         Self {
             index: bits as u32,
-            generation: (bits >> 32) as u32,
+            generation: NonZeroU32::MIN.saturating_add((bits >> 32) as u32),
         }
     }
 }
@@ -54,7 +55,7 @@ pub(crate) struct Slab<T> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct SlabEntry<T> {
-    generation: u32,
+    generation: NonZeroU32,
     value: Option<T>,
 }
 
@@ -84,14 +85,14 @@ impl<T> Slab<T> {
         let index = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         let id = Id {
             index,
-            generation: 0,
+            generation: NonZeroU32::MIN,
         };
         if self.slots.len() == self.slots.capacity() {
             // grows by less than `push` would, because entries are large
             self.slots.reserve_exact(4 + self.slots.len() / 4);
         }
         self.slots.push(SlabEntry {
-            generation: 0,
+            generation: NonZeroU32::MIN,
             value: Some(value(id)),
         });
         id
@@ -119,7 +120,7 @@ impl<T> Slab<T> {
         self.free.push(id.index);
         self.timers.set(id.index(), Instant::NEVER);
         let slot = self.slots.get_mut(id.index())?;
-        slot.generation = slot.generation.wrapping_add(1);
+        slot.generation = slot.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
         slot.value.take()
     }
 
