@@ -31,6 +31,9 @@ pub struct AcquireRequest {
     pub adopts: Option<Detached>,
     /// The order in which waiters get the lock; `None` for that of the [`Config`]. All clients must use the same order for a key.
     pub fairness: Option<Fairness>,
+    /// When the caller began to wait, if the request has been in a queue of yours. [`Acquired::waited`](crate::event::Acquired) and
+    /// the order in fair queues count from this time. `None` means now.
+    pub requested: Option<Instant>,
 }
 
 /// A lock that its client has [detached](crate::CoreClient::detach). The values are those of [`Acquired`](crate::event::Acquired).
@@ -59,6 +62,7 @@ impl AcquireRequest {
             user_data: 0,
             adopts: None,
             fairness: None,
+            requested: None,
         }
     }
 }

@@ -102,6 +102,7 @@ impl Intent {
                     user_data: lives.next_user_data(),
                     adopts: None,
                     fairness: None,
+                    requested: None,
                 };
                 if let Ok(lock) = locks.acquire(now, request) {
                     lives.started(lock);

@@ -151,13 +151,11 @@ impl Request {
         let outcome = pending.outcome().await;
         self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
-        let waited = now.duration_since(pending.requested);
         let lost = pending.state.read(|progress| progress.lost(now));
         match (outcome, lost) {
             (Outcome::Granted(acquired), None) => {
                 pending.wanted = false;
-                // the core does not know how long the request was in the inbox
-                Ok(pending.guard(&Acquired { waited, ..acquired }))
+                Ok(pending.guard(&acquired))
             }
             (Outcome::Invalid(fault), _) => {
                 pending.wanted = false;
@@ -165,7 +163,7 @@ impl Request {
             }
             (Outcome::Refused(failed), _) => {
                 pending.wanted = false;
-                Err(pending.refused(failed, waited))
+                Err(pending.refused(failed, now.duration_since(pending.requested)))
             }
             (_, None | Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released)) => {
                 Err(AcquireError::Closed)
@@ -187,6 +185,7 @@ impl Request {
             adopts: self.adopts,
             fairness: self.fairness,
             wait: wait(requested),
+            requested: Some(requested),
             ..AcquireRequest::all(keys.clone(), ttl)
         };
         let state = Arc::new(LockState::new(keys.clone(), ttl));

@@ -280,10 +280,15 @@ fn after_a_burst_a_lone_caller_writes_again() {
 #[test]
 fn the_time_in_the_inbox_counts_as_waiting() {
     let (_runtime, client, mut task, _guards) = busy();
+    let before = client.metrics().waited;
     let mut caller = acquire(&client, 50, LONG);
     thread::sleep(SHORT * 50);
     task.run_until(&caller);
-    assert!(caller.poll().unwrap().grant().waited >= SHORT * 50);
+    // the time after the grant does not count
+    thread::sleep(SHORT);
+    let waited = caller.poll().unwrap().grant().waited;
+    assert!(waited >= SHORT * 50);
+    assert_eq!(before + waited, client.metrics().waited);
 }
 
 #[test]

@@ -131,8 +131,8 @@ impl Acquisition {
         Self {
             id,
             places: request.place(&cx.config).map(Places::lasting),
+            requested: request.requested.map_or(cx.now, |at| at.min(cx.now)),
             request,
-            requested: cx.now,
             state: State::BackingOff(RetryPlan::at(cx.now)),
             attempt: 0,
             subscriptions: Vec::new(),
