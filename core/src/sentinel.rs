@@ -56,7 +56,8 @@ pub struct Sentinel {
     credentials: Option<Credentials>,
     decoder: Decoder,
     expected: SentinelQuestion,
-    /// The lowest epoch that the next address can have.
+    /// The primary that the sentinel has named last, and the lowest epoch that it can have.
+    named: Option<Endpoint>,
     epoch: Option<u64>,
     refusal: Option<ServerError>,
 }
@@ -107,6 +108,7 @@ impl Sentinel {
             credentials: None,
             decoder: Decoder::new(LIMITS),
             expected: SentinelQuestion::Epoch,
+            named: None,
             epoch: None,
             refusal: None,
         }
@@ -169,8 +171,11 @@ impl Sentinel {
             };
             if let Some(endpoint) = said {
                 self.refusal = None;
+                // a sentinel may name the new primary before it sends its message about it
+                let former = self.named.replace(endpoint.clone());
+                let has_moved = former.is_some_and(|it| it != endpoint);
+                self.epoch = self.epoch.map(|it| it.saturating_add(has_moved.into()));
                 let epoch = self.epoch;
-                self.epoch = epoch.map(|it| it.saturating_add(1));
                 primary = Some(NamedPrimary { endpoint, epoch });
             }
             let len = reply.len();
@@ -277,11 +282,13 @@ mod tests {
     #[test]
     fn a_message_about_a_change_has_a_higher_epoch_than_the_address() {
         let switch = message("orders 127.0.0.1 7001 127.0.0.1 7003");
+        let known = message("orders 127.0.0.1 7000 127.0.0.1 7001");
         for (answers, epoch) in [
             (&[EPOCH, ADDRESS][..], Some(12)),
             (&["-NOPERM no\r\n", ADDRESS], None),
             (&["*1\r\n$12\r\nconfig-epoch\r\n", ADDRESS], None),
             (&[EPOCH, ADDRESS, SUBSCRIBED, &switch], Some(13)),
+            (&[EPOCH, ADDRESS, SUBSCRIBED, &known], Some(12)),
             (&["-NOPERM no\r\n", ADDRESS, SUBSCRIBED, &switch], None),
         ] {
             let mut input = BytesMut::from(answers.concat().as_str());
