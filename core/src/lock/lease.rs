@@ -98,7 +98,7 @@ impl Upkeep {
     };
 }
 
-/// An [`Upkeep`] that is allocated at its first change. While it is empty, it needs no memory.
+/// An [`Upkeep`] that is allocated at the first mutable access. A renewal that leaves it empty frees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct BoxedUpkeep(Option<Box<Upkeep>>);
 
@@ -525,9 +525,13 @@ impl Lease {
     fn settle_renewal(&mut self, cx: &mut Context) {
         self.conclude_renewal(cx);
         self.end_without_quorum(cx);
-        self.upkeep
-            .renewal
-            .take_if(|it| it.outcome == Decision::Won && it.renewed == it.group.voters);
+        let is_confirmed =
+            |it: &mut Renewal| it.outcome == Decision::Won && it.renewed == it.group.voters;
+        if self.upkeep.renewal.take_if(is_confirmed).is_some() {
+            // nodes answer in order, so no answer to the acquire or to a repair is open any more
+            self.upkeep.asked_again = NodeSet::EMPTY;
+            self.upkeep.reloaded = NodeSet::EMPTY;
+        }
         if self.is_held && self.upkeep.renew_again && self.open_renewal().is_none() {
             self.renew(cx);
         }
