@@ -83,7 +83,7 @@ impl Owner {
         Self { client, counter }
     }
 
-    /// The number of the round in its client.
+    /// The number that tells this owner from the others of its client.
     #[must_use]
     pub const fn counter(self) -> u64 {
         self.counter

@@ -6,7 +6,7 @@
 //! ```text
 //!   your tasks: Client, Request, Guard
 //!        │ requests                ▲ what became of them
-//!        ▼                         │
+//!        ▼ (mailbox.rs)            │
 //!   ClientState: quorlock_core::CoreClient and a state for each lock, in a mutex
 //!        ▲ bytes from the nodes    │ bytes for the nodes, when to wake up
 //!        │                         ▼

@@ -52,7 +52,7 @@ pub(crate) struct NodeChanges {
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) state: Arc<ClientState>,
-    /// The name from [`Client::shard`](crate::Client::shard), and the handle that was given this name.
+    /// The name from [`Client::shard`](crate::Client::shard), and the unnamed handle, which keeps the client open.
     pub(crate) shard: Option<(Arc<str>, Arc<Self>)>,
 }
 
@@ -64,7 +64,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // otherwise, the handle without a name is still there
+        // a named handle holds the unnamed one, whose drop closes the client
         if self.shard.is_none() {
             self.state.close(FLUSH);
             self.state.flush(SEND);
@@ -209,7 +209,7 @@ impl ClientState {
             Submission::Acquire(request, state) => match shared.acquire(now, request) {
                 Ok(lock) => {
                     state.progress.update(wakers, |progress| progress.id = lock);
-                    // the core does not know whom a lock of several keys waits for
+                    // a lock of several keys is in no queue, so `is_queued` can't tell
                     if state.keys.are_several() || shared.core.is_queued(lock) {
                         self.outcomes.put(&state, Outcome::MayBeHeldHere, wakers);
                     }

@@ -25,7 +25,7 @@ pub(crate) struct Watched<S> {
 
 struct Contents<S> {
     value: S,
-    /// Boxed, because each lock has a value of this type, and futures wait on few of them.
+    /// Boxed, because every lock has a `Watched`, and most never have a waiter.
     waiting: Option<Box<Waiting>>,
 }
 

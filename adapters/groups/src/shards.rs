@@ -119,7 +119,7 @@ impl Shards {
         Ok(parts.fold(MultiRequest::new([]), MultiRequest::and))
     }
 
-    /// The name and the client of the shard that has `key`.
+    /// The name and the client of the shard that has `key`. The client [names](Client::shard) the shard in its errors.
     ///
     /// # Errors
     /// The placement does not work for this key.

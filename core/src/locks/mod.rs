@@ -598,7 +598,7 @@ impl Locks {
     fn forget(&mut self, id: Id) -> Option<Id> {
         self.queues.unsubscribe(&mut self.table, &self.cx, id);
         let lock = self.table.get(id);
-        // if the lock has ended, another one may have its index
+        // return if the lock has ended: `renewals.forget` goes by index, and would hit another lock
         let keys = lock.keys()?;
         if let Some(places) = lock.places()
             && let Some(release) =

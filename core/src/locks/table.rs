@@ -19,8 +19,8 @@ pub(super) struct Table {
     pub(super) entries: Slab<TableEntry>,
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
-    /// The indices of locks that are [`Position::Alone`] with a checksum, by its two bytes. Empty lists stay, so
-    /// that later locks reuse their memory.
+    /// Locks that are [`Position::Alone`], by the checksum of their keys. Its first byte selects the list, and each entry has the
+    /// second byte and the index of the lock. Empty lists stay, so that later locks reuse their memory.
     alone: BTreeMap<u8, Vec<(u8, u32)>>,
 }
 
@@ -45,8 +45,8 @@ enum Stage {
 /// Where a lock stands among the locks of this client that want the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Position {
-    /// It waits for no other lock, and no other lock waits for it. If it has the checksum of its key here, the next lock that
-    /// wants the key finds it by that, and puts it at the front of a new queue.
+    /// The lock is in no queue. With `Some`, a second lock can find it by this checksum of its key, and then both get a queue. With
+    /// `None`, other locks never wait for it.
     Alone(Option<[u8; 2]>),
     InQueue(Id),
 }

@@ -6,7 +6,7 @@ use core::num::NonZeroU32;
 use super::timers::Timers;
 use crate::time::Instant;
 
-/// The name of an entry: its index, and which entry it is at this index, counted from 1. So an `Option<Id>` needs no more room.
+/// The name of an entry: its index, and which entry it is at this index. The generation is never 0, so `Option<Id>` is as small as `Id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Id {
     index: u32,
