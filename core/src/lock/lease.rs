@@ -232,6 +232,7 @@ impl Lease {
         } else {
             Instant::NEVER
         };
+        let (may_hold, keys_end) = (round.may_hold(), cx.keys_end(ttl));
         let mut lease = Self {
             id,
             keys: request.keys.clone(),
@@ -246,14 +247,14 @@ impl Lease {
             valid_until: validity.until,
             lost_at: validity.lost_at,
             ttl,
-            may_hold: round.may_hold(),
+            may_hold,
             confirmed: round.granted,
-            keys_end: cx.keys_end(ttl),
-            wanted_until: cx.keys_end(ttl),
+            keys_end,
+            wanted_until: keys_end,
             renew_at,
             upkeep: BoxedUpkeep(None),
         };
-        let missing = round.group.voters.difference(round.may_hold());
+        let missing = round.group.voters.difference(may_hold);
         if places.is_some() || !missing.union(round.asked_again).is_empty() {
             lease.upkeep.places = places;
             lease.upkeep.missing = missing;
