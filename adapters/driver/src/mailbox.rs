@@ -35,8 +35,8 @@ pub(crate) struct Inbox(Mutex<InboxState>);
 #[derive(Default)]
 struct InboxState {
     submissions: Vec<Submission>,
-    /// True if the client has several locks, and its last results were for many callers. Otherwise, callers call the core
-    /// themselves.
+    /// True if the client has several locks, and either its last results were for many callers or its task is about to run.
+    /// Otherwise, callers call the core themselves.
     is_open: bool,
     /// `None` before the task has run, and after it has ended.
     waker: Option<Waker>,

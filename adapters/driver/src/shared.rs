@@ -393,6 +393,9 @@ impl ClientState {
         }
         if !is_sent || shared.needs_task(now) {
             self.inbox.wake(&mut wakers);
+            // the task runs soon anyway, so it can also take the next requests
+            self.inbox
+                .set_open(!shared.is_quiet && shared.has_several_locks());
         }
         drop(shared);
         wake(&mut wakers);
