@@ -89,17 +89,20 @@ impl Scanner {
                         };
                         let children = count << u32::from(tag.is_paired());
                         let elements = self.nest.elements + children as usize;
-                        if children == 0
-                            || level.depth >= self.limits.depth
-                            || elements > self.limits.elements
-                        {
+                        if level.depth >= self.limits.depth || elements > self.limits.elements {
                             break false;
                         }
-                        *place = level.open(len, tag, children);
-                        len += 1;
-                        self.nest.elements = elements;
-                        at += behind;
-                        continue;
+                        if children > 0 {
+                            *place = level.open(len, tag, children);
+                            len += 1;
+                            self.nest.elements = elements;
+                            at += behind;
+                            continue;
+                        }
+                        Some(Usual {
+                            entry: TapeEntry::scalar(tag, 0),
+                            len: behind,
+                        })
                     }
                 }
             };
