@@ -82,7 +82,7 @@ impl Decoder {
         }
     }
 
-    #[inline(never)]
+    #[inline]
     fn decode_larger_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
         if let Some(single) = self
             .scanner

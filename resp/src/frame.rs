@@ -32,7 +32,7 @@ enum Content {
     Long(Box<Long>),
 }
 
-// A `Result<Option<Frame>>` is no longer either, so functions return it in registers.
+// A `Result<Option<Frame>>` is just as short, so it is cheap to return.
 const _: () = assert!(size_of::<Result<Option<Frame>, DecodeError>>() == 16);
 
 /// The most values and bytes of a short reply. All of this is written for each reply, so more room would be slower.
