@@ -14,9 +14,9 @@ use crate::value::Value;
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. OK, nulls and most small integers need no memory besides. Another short reply has
-/// its own allocation, so that a frame that is kept does not keep the whole read buffer alive. A long reply shares the
-/// received bytes.
+/// A frame is 16 bytes long and cheap to move. OK, nulls, empty arrays and most small integers need no memory besides. Another
+/// short reply has its own allocation, so that a frame that is kept does not keep the whole read buffer alive. A long reply
+/// shares the received bytes.
 #[derive(Clone)]
 pub struct Frame {
     content: Content,
@@ -24,10 +24,11 @@ pub struct Frame {
 
 #[derive(Clone)]
 enum Content {
-    /// A value from [`Scanner::tiny`](crate::scan::Scanner::tiny). Its bytes follow from the value.
+    /// A value from [`Scanner::tiny`](crate::scan::Scanner::tiny), or an empty array. Its bytes follow from the value.
     Tiny(TapeEntry),
     /// An integer of up to five characters. The bytes begin with its line.
     Integer(i32, [u8; 8]),
+    Single(Box<Single>),
     Short(Box<Short>),
     Long(Box<Long>),
 }
@@ -38,6 +39,15 @@ const _: () = assert!(size_of::<Result<Option<Frame>, DecodeError>>() == 16);
 /// The most values and bytes of a short reply. All of this is written for each reply, so more room would be slower.
 const SHORT_ENTRIES: usize = 6;
 const SHORT_BYTES: usize = 78;
+
+/// A short reply that is a single value, and so needs no tape.
+#[derive(Clone)]
+struct Single {
+    entry: TapeEntry,
+    /// The bytes of the reply, and unused ones.
+    bytes: [u8; SHORT_BYTES],
+    len: u8,
+}
 
 #[derive(Clone)]
 struct Short {
@@ -76,12 +86,24 @@ impl Frame {
             let content = Content::Integer(number, bytes);
             return Self { content };
         }
-        Self::new(&[entry], input, len)
+        let Some(single) = Single::new(entry, input, len) else {
+            return Self::new(&[entry], input, len);
+        };
+        input.advance(len);
+        let content = Content::Single(single);
+        Self { content }
     }
 
     /// Takes the first `len` bytes of `input`, which `tape` describes.
     #[inline]
     pub(crate) fn new(tape: &[TapeEntry], input: &mut BytesMut, len: usize) -> Self {
+        // an array without further entries is empty
+        if let [entry] = *tape
+            && entry.tag == Tag::Array
+        {
+            input.advance(len);
+            return Self::tiny(entry);
+        }
         let content = match Short::new(tape, input, len) {
             Some(short) => {
                 input.advance(len);
@@ -108,6 +130,9 @@ impl Frame {
                 let entry = TapeEntry::scalar(Tag::Integer, i64::from(*number).cast_unsigned());
                 let end = bytes.iter().position(|byte| *byte == b'\n');
                 Reply::new(bytes, end.map_or(0, |end| end + 1), &[], entry)
+            }
+            Content::Single(single) => {
+                Reply::new(&single.bytes, usize::from(single.len), &[], single.entry)
             }
             Content::Short(short) => {
                 let entries = short.entries.get(..usize::from(short.count));
@@ -155,6 +180,23 @@ impl Frame {
     }
 }
 
+impl Single {
+    /// Copies the first `len` bytes of `input`, if they are short enough.
+    #[inline]
+    fn new(entry: TapeEntry, input: &[u8], len: usize) -> Option<Box<Self>> {
+        if len > SHORT_BYTES {
+            return None;
+        }
+        let mut single = Box::new(Self {
+            entry,
+            bytes: [0; SHORT_BYTES],
+            len: u8::try_from(len).ok()?,
+        });
+        copy_start(&mut single.bytes, input);
+        Some(single)
+    }
+}
+
 impl Short {
     /// Copies the first `len` bytes of `input` and their tape, if they are short enough.
     #[inline]
@@ -175,12 +217,18 @@ impl Short {
             place.len = entry.len;
             place.tag = entry.tag;
         }
-        // Copying a fixed number of bytes needs neither a call nor a branch that is hard to predict.
-        match input.first_chunk() {
-            Some(bytes) => short.bytes = *bytes,
-            None => copy_end(&mut short.bytes, input),
-        }
+        copy_start(&mut short.bytes, input);
         Some(short)
+    }
+}
+
+/// Fills `place` from the start of `input`. Copying a fixed number of bytes needs neither a call nor a branch that is hard to
+/// predict.
+#[inline]
+fn copy_start(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
+    match input.first_chunk() {
+        Some(bytes) => *place = *bytes,
+        None => copy_end(place, input),
     }
 }
 
@@ -212,6 +260,7 @@ impl Long {
 fn tiny_bytes(entry: TapeEntry) -> &'static [u8] {
     const DIGITS: &[u8; 40] = b":0\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n:8\r\n:9\r\n";
     match (entry.tag, entry.value) {
+        (Tag::Array, _) => b"*0\r\n",
         (Tag::Simple, _) => b"+OK\r\n",
         (Tag::Null, 0) => b"$-1\r\n",
         (Tag::Null, _) => b"_\r\n",

@@ -89,6 +89,14 @@ fn what_a_lock_client_reads_most_is_owned_without_allocations() {
 }
 
 #[test]
+fn an_empty_array_is_owned_without_allocations() {
+    assert_eq!(allocations_of_frames("*0\r\n*0\r\n*0\r\n"), 0);
+    for other in ["~0\r\n", "*1\r\n*0\r\n", "|0\r\n*0\r\n"] {
+        assert_eq!(allocations_of_frames(other), 1, "{other:?}");
+    }
+}
+
+#[test]
 fn short_frames_have_one_allocation_of_their_own() {
     for stream in [
         ":1700000000000\r\n",
