@@ -198,6 +198,11 @@ impl ClientState {
         shared.submissions = submissions;
     }
 
+    /// Opens the inbox if more requests will probably follow soon, and closes it otherwise.
+    pub(crate) fn update_inbox(&self, shared: &Shared, is_quiet: bool) {
+        self.inbox.set_open(!is_quiet && shared.has_several_locks());
+    }
+
     fn execute(
         &self,
         shared: &mut Shared,
@@ -260,9 +265,6 @@ impl ClientState {
             shared.locks.remove(&lock);
             state.end(LostCause::Released, wakers);
             shared.core.cancel(now, lock);
-            if !shared.has_several_locks() {
-                self.inbox.set_open(false);
-            }
             shared.locks.is_empty()
         });
         self.outcomes.forget(state);
@@ -391,11 +393,13 @@ impl ClientState {
             is_sent = self.send() == Some(true);
             shared = self.lock();
         }
-        if !is_sent || shared.needs_task(now) {
+        let wakes_task = !is_sent || shared.needs_task(now);
+        if wakes_task {
             self.inbox.wake(&mut wakers);
-            // the task runs soon anyway, so it can also take the next requests
-            self.inbox
-                .set_open(!shared.is_quiet && shared.has_several_locks());
+        }
+        // if the task runs soon anyway, it can also take the next requests
+        if wakes_task || !shared.has_several_locks() {
+            self.update_inbox(&shared, shared.is_quiet);
         }
         drop(shared);
         wake(&mut wakers);
@@ -465,7 +469,7 @@ impl Shared {
     }
 
     /// Without several locks, there are no requests to gather.
-    pub(crate) fn has_several_locks(&self) -> bool {
+    fn has_several_locks(&self) -> bool {
         self.locks.len() > 1
     }
 

@@ -241,9 +241,7 @@ impl Driver {
             self.is_quiet = effects.callers() <= FEW;
             shared.is_quiet = self.is_quiet;
         }
-        self.client
-            .inbox
-            .set_open(!self.is_quiet && shared.has_several_locks());
+        self.client.update_inbox(&shared, self.is_quiet);
         now
     }
 
