@@ -189,10 +189,8 @@ impl Locks {
     /// The lock was not acquired, or it was released or cancelled.
     pub fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
-        let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
-        if lease.next_deadline() <= self.cx.now {
-            self.holding(lock.0, Lease::expire);
-        }
+        self.holding(lock.0, Lease::expire);
+        self.table.get(lock.0).lease.ok_or(UnknownLock)?;
         self.end(lock.0, true, None);
         Ok(())
     }
@@ -601,16 +599,14 @@ impl Locks {
         let lock = self.table.get(id);
         // return if the lock has ended: `renewals.forget` goes by index, and would hit another lock
         let keys = lock.keys()?;
-        let (queue, has_several_keys) = (lock.queue, keys.are_several());
+        let queue = lock.queue;
         if let Some(places) = lock.places()
             && let Some(release) =
                 PendingRelease::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
         {
             self.cx.start_release(release);
         }
-        if has_several_keys {
-            self.queues.unsubscribe(&mut self.table, &self.cx, id);
-        }
+        self.queues.unsubscribe(&mut self.table, &self.cx, id);
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
         self.table.remove(id);
         self.cx.renewals.forget(id.index());

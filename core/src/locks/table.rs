@@ -37,8 +37,6 @@ const _: () = assert!(size_of::<TableEntry>() <= 168);
 enum Stage {
     /// With its name in [`Table::acquisitions`].
     Acquiring(Id),
-    /// Only for a moment: this makes [`Table::change`] remove the entry.
-    Ended,
     Granted(Lease),
 }
 
@@ -141,7 +139,6 @@ impl Table {
             view.queue = entry.position.queue();
             match &entry.stage {
                 Stage::Acquiring(name) => view.acquisition = self.acquisitions.get(*name),
-                Stage::Ended => {}
                 Stage::Granted(lease) => view.lease = Some(lease),
             }
         }
@@ -159,12 +156,6 @@ impl Table {
         let result = act(entry, &mut self.acquisitions);
         let deadline = match &entry.stage {
             Stage::Acquiring(name) => self.acquisitions.get(*name)?.next_deadline(),
-            Stage::Ended => {
-                let position = entry.position;
-                self.entries.remove(id);
-                self.leave(position);
-                return result;
-            }
             Stage::Granted(lease) => lease.next_deadline(),
         };
         self.entries.set_timer(id, deadline);
@@ -176,7 +167,6 @@ impl Table {
         self.change(id, |entry, acquisitions| {
             Some(act(match &mut entry.stage {
                 Stage::Acquiring(name) => Lock::Acquiring(acquisitions.get_mut(*name)?),
-                Stage::Ended => return None,
                 Stage::Granted(lease) if lease.is_held => Lock::Held(lease),
                 Stage::Granted(lease) => Lock::Lost(lease),
             }))
@@ -216,13 +206,12 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, id: Id) {
-        self.change(id, |entry, acquisitions| {
+        if let Some(entry) = self.entries.remove(id) {
             if let Stage::Acquiring(name) = entry.stage {
-                acquisitions.remove(name);
+                self.acquisitions.remove(name);
             }
-            entry.stage = Stage::Ended;
-            Some(())
-        });
+            self.leave(entry.position);
+        }
     }
 
     /// The lock that is alone with this key.
