@@ -20,23 +20,24 @@ const SUBJECTS: [Subject; 5] = [
     Subject::Rslock,
 ];
 
+/// The columns without a library.
+const RAW: [&str; 3] = ["raw round trip", "with our commands", "and a second thread"];
+
 /// A table of the time from the request to the grant.
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
-    let commands = [
-        Commands::plain(fleet),
-        Commands::of_quorlock(fleet, Fencing::On),
-    ];
+    let plain = Commands::plain(fleet);
+    let ours = Commands::of_quorlock(fleet, Fencing::On);
     let mut rows = Vec::new();
     let scenes = effort.nodes.iter().map(|nodes| (&fleet[..*nodes], None));
     for (nodes, frozen) in scenes.chain([(&fleet[..], fleet.last())]) {
-        let mut took = vec![Vec::new(); 2 + SUBJECTS.len()];
+        let mut took = vec![Vec::new(); RAW.len() + SUBJECTS.len()];
         for _ in 0..effort.rounds {
             if frozen.is_none() {
-                for (commands, took) in commands.iter().zip(&mut took) {
-                    took.extend(raw::round_trips(nodes, commands, effort.span));
-                }
+                took[0].extend(raw::round_trips(nodes, &plain, effort.span));
+                took[1].extend(raw::round_trips(nodes, &ours, effort.span));
+                took[2].extend(raw::round_trips_by_thread(nodes, &ours, effort.span));
             }
-            for (subject, took) in SUBJECTS.iter().zip(&mut took[2..]) {
+            for (subject, took) in SUBJECTS.iter().zip(&mut took[RAW.len()..]) {
                 took.extend(acquires(*subject, nodes, frozen, effort.span));
             }
         }
@@ -44,11 +45,7 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
         rows.push(row(name, &took));
     }
     let names = SUBJECTS.map(Subject::name);
-    let heads = [
-        &["nodes", "raw round trip", "with our commands"][..],
-        &names,
-    ]
-    .concat();
+    let heads = [&["nodes"][..], &RAW, &names].concat();
     format!(
         "Milliseconds until a free lock is granted, median / 99th percentile:\n\n{}",
         table(&heads, &rows)

@@ -9,6 +9,7 @@
 use core::time::Duration;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
@@ -55,18 +56,61 @@ pub(crate) fn round_trips(nodes: &[Server], commands: &Commands, span: Duration)
             for lane in &mut lanes {
                 lane.write(command, command + 1);
             }
-            for (place, lane) in lanes.iter_mut().enumerate() {
-                let mut answered = 0;
-                while answered < commands.0[command].lines {
-                    answered += lane.read();
-                }
-                if place == nodes.len() / 2 && command == 0 {
-                    took.push(sent.elapsed());
-                }
-            }
+            hear(&mut lanes, command, || {
+                took.extend((command == 0).then(|| sent.elapsed()));
+            });
         }
     }
     took
+}
+
+/// As [`round_trips`], but a second thread reads the answers and wakes the first one. A client with a thread of its own must do
+/// at least this.
+pub(crate) fn round_trips_by_thread(
+    nodes: &[Server],
+    commands: &Commands,
+    span: Duration,
+) -> Vec<Duration> {
+    let lanes = nodes.iter().map(|node| Lane::open(node, commands, 1));
+    let mut lanes: Vec<_> = lanes.collect();
+    let mut readers: Vec<_> = lanes.iter().map(Lane::share).collect();
+    let until = Instant::now() + span;
+    let (sender, receiver) = mpsc::channel();
+    // The reader names each command twice: when it may be sent, and when a majority has answered it.
+    let reader = thread::spawn(move || {
+        while Instant::now() < until {
+            for command in 0..2 {
+                let tell = || sender.send(command).expect("the writer");
+                tell();
+                hear(&mut readers, command, tell);
+            }
+        }
+    });
+    let mut took = Vec::new();
+    while let Ok(command) = receiver.recv() {
+        let sent = Instant::now();
+        for lane in &mut lanes {
+            lane.write(command, command + 1);
+        }
+        receiver.recv().expect("the answers");
+        took.extend((command == 0).then(|| sent.elapsed()));
+    }
+    reader.join().expect("the reader");
+    took
+}
+
+/// Reads the answer of each node to a command. Calls `on_majority` when a majority has answered.
+fn hear(lanes: &mut [Lane], command: usize, mut on_majority: impl FnMut()) {
+    let majority = lanes.len() / 2;
+    for (place, lane) in lanes.iter_mut().enumerate() {
+        let mut answered = 0;
+        while answered < lane.commands.0[command].lines {
+            answered += lane.read();
+        }
+        if place == majority {
+            on_majority();
+        }
+    }
 }
 
 /// One node's connection.
@@ -85,6 +129,16 @@ impl Lane {
     fn open(node: &Server, commands: &Commands, tasks: usize) -> Self {
         let stream = TcpStream::connect(node.address()).expect("a connection of the raw loop");
         stream.set_nodelay(true).expect("TCP_NODELAY");
+        Self::new(stream, commands, tasks)
+    }
+
+    /// The same connection, for another thread.
+    fn share(&self) -> Self {
+        let stream = self.stream.try_clone().expect("a second handle");
+        Self::new(stream, &self.commands, self.tasks)
+    }
+
+    fn new(stream: TcpStream, commands: &Commands, tasks: usize) -> Self {
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
         for place in 0..2 * tasks {
             bytes.extend(commands.at(place, tasks).of_task(place % tasks));
