@@ -23,27 +23,34 @@ const SUBJECTS: [Subject; 5] = [
 /// The columns without a library.
 const RAW: [&str; 3] = ["raw round trip", "with our commands", "and a second thread"];
 
+/// Rounds are this many times shorter than usual, and as many times more. The speed of a machine changes within seconds.
+const SHORTER: u32 = 4;
+
 /// A table of the time from the request to the grant.
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let plain = Commands::plain(fleet);
     let ours = Commands::of_quorlock(fleet, Fencing::On);
-    let mut rows = Vec::new();
     let scenes = effort.nodes.iter().map(|nodes| (&fleet[..*nodes], None));
-    for (nodes, frozen) in scenes.chain([(&fleet[..], fleet.last())]) {
-        let mut took = vec![Vec::new(); RAW.len() + SUBJECTS.len()];
-        for _ in 0..effort.rounds {
+    let scenes: Vec<_> = scenes.chain([(&fleet[..], fleet.last())]).collect();
+    let mut took = vec![vec![Vec::new(); RAW.len() + SUBJECTS.len()]; scenes.len()];
+    let span = effort.span / SHORTER;
+    for _ in 0..effort.rounds * SHORTER as usize {
+        for (&(nodes, frozen), took) in scenes.iter().zip(&mut took) {
             if frozen.is_none() {
-                took[0].extend(raw::round_trips(nodes, &plain, effort.span));
-                took[1].extend(raw::round_trips(nodes, &ours, effort.span));
-                took[2].extend(raw::round_trips_by_thread(nodes, &ours, effort.span));
+                took[0].extend(raw::round_trips(nodes, &plain, span));
+                took[1].extend(raw::round_trips(nodes, &ours, span));
+                took[2].extend(raw::round_trips_by_thread(nodes, &ours, span));
             }
             for (subject, took) in SUBJECTS.iter().zip(&mut took[RAW.len()..]) {
-                took.extend(acquires(*subject, nodes, frozen, effort.span));
+                took.extend(acquires(*subject, nodes, frozen, span));
             }
         }
-        let name = format!("{}{}", nodes.len(), frozen.map_or("", |_| ", one frozen"));
-        rows.push(row(name, &took));
     }
+    let rows = scenes.iter().zip(&took).map(|((nodes, frozen), took)| {
+        let name = format!("{}{}", nodes.len(), frozen.map_or("", |_| ", one frozen"));
+        row(name, took)
+    });
+    let rows: Vec<_> = rows.collect();
     let names = SUBJECTS.map(Subject::name);
     let heads = [&["nodes"][..], &RAW, &names].concat();
     format!(
@@ -66,12 +73,14 @@ fn acquires(
 ) -> Vec<Duration> {
     let (runtime, locks) = subject.start(&urls(nodes));
     frozen.inspect(|node| node.pause());
+    // a library may leave its key on the frozen node, and the rounds with all nodes must not find it there
+    let key = frozen.map_or("alone", |_| "alone, one frozen");
     let until = Instant::now() + span;
     let mut took = Vec::new();
     runtime.block_on(async {
         while Instant::now() < until {
             let asked = Instant::now();
-            let held = locks.acquire("alone").await;
+            let held = locks.acquire(key).await;
             took.push(asked.elapsed());
             held.release().await;
         }

@@ -51,14 +51,16 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let mut scenes: Vec<_> = [1, 5].map(|nodes| (&fleet[..nodes], None)).into();
     scenes.push((&fleet[..], fleet.last()));
     let span = effort.span * 2;
-    let mut rows = Vec::new();
-    for (nodes, frozen) in scenes {
-        let mut rounds = vec![Vec::new(); SUBJECTS.len()];
-        for _ in 0..effort.rounds {
-            for (subject, rounds) in SUBJECTS.iter().zip(&mut rounds) {
+    let mut rounds = vec![vec![Vec::new(); SUBJECTS.len()]; scenes.len()];
+    for _ in 0..effort.rounds {
+        for (&(nodes, frozen), rounds) in scenes.iter().zip(&mut rounds) {
+            for (subject, rounds) in SUBJECTS.iter().zip(rounds) {
                 rounds.push(compete(*subject, nodes, frozen, span));
             }
         }
+    }
+    let mut rows = Vec::new();
+    for ((nodes, frozen), rounds) in scenes.into_iter().zip(rounds) {
         for (subject, rounds) in SUBJECTS.iter().zip(&rounds) {
             let rate = |count: f64| format!("{:.0}", count / span.as_secs_f64());
             let took: Vec<_> = rounds
