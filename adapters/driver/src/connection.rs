@@ -245,7 +245,8 @@ impl Transport {
             self.renewing = Some(Box::pin(async move {
                 loop {
                     runtime.timer(runtime.now() + pause).await;
-                    if let Ok(login) = within(&*runtime, LOGIN_PATIENCE, provider.login()).await {
+                    let answer = within(&*runtime, LOGIN_PATIENCE, provider.login()).await;
+                    if let Ok(login) = answer.flatten() {
                         return login;
                     }
                     pause = LOGIN_PAUSE;

@@ -292,7 +292,6 @@ impl Job {
     /// The result of `work`; `None` if it takes longer than `span`.
     async fn within<T>(&self, span: Duration, work: impl Future<Output = T>) -> Option<T> {
         let client = self.request.client();
-        let work = async { Ok(work.await) };
         within(&**client.runtime(), span, work).await.ok()
     }
 

@@ -200,10 +200,7 @@ pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
         !knows_all_slots || NodeStatus::of_all(state).iter().any(connects)
     };
     let mut watch = NodeWatch::new(Arc::clone(state));
-    let connected = async {
-        while is_connecting() && watch.changed().await.is_some() {}
-        Ok(())
-    };
+    let connected = async { while is_connecting() && watch.changed().await.is_some() {} };
     let _in_time = within(&*state.runtime, left, connected).await;
     true
 }

@@ -4,7 +4,7 @@
 //! guards have no type parameter.
 
 use core::fmt::Debug;
-use core::future::{Future, poll_fn};
+use core::future::Future;
 use core::net::SocketAddr;
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
@@ -12,6 +12,8 @@ use core::time::Duration;
 use std::io;
 use std::path::Path;
 use std::time::Instant;
+
+use futures_util::future::{Either, select};
 
 /// The client's task, for [`Runtime::spawn`].
 pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -102,16 +104,11 @@ impl Alarm {
 pub(crate) async fn within<T>(
     runtime: &dyn Runtime,
     span: Duration,
-    work: impl Future<Output = io::Result<T>>,
+    work: impl Future<Output = T>,
 ) -> io::Result<T> {
-    let mut timer = runtime.timer(runtime.now() + span);
-    let mut work = pin!(work);
-    poll_fn(|cx| {
-        if let Poll::Ready(done) = work.as_mut().poll(cx) {
-            return Poll::Ready(done);
-        }
-        let late = || Err(io::ErrorKind::TimedOut.into());
-        timer.as_mut().poll(cx).map(|()| late())
-    })
-    .await
+    let timer = runtime.timer(runtime.now() + span);
+    match select(pin!(work), timer).await {
+        Either::Left((done, _)) => Ok(done),
+        Either::Right(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
 }

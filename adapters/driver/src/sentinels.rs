@@ -227,7 +227,7 @@ impl SentinelListener {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
             let message = poll_fn(|cx| connection.poll_said(cx));
-            self.must_pause = match within(&*runtime, QUIET, message).await {
+            self.must_pause = match within(&*runtime, QUIET, message).await.flatten() {
                 Ok(named) => named.endpoint == former,
                 Err(error) => error.kind() != io::ErrorKind::TimedOut,
             };
@@ -236,7 +236,7 @@ impl SentinelListener {
             // a sentinel may end each connection at once, or repeat its message without end
             runtime.timer(runtime.now() + PAUSE).await;
         }
-        let answer = within(&*runtime, PATIENCE, self.ask()).await;
+        let answer = within(&*runtime, PATIENCE, self.ask()).await.flatten();
         self.must_pause = answer.is_err();
         let answer = answer.and_then(|named| self.newest.check(named, runtime.now()));
         answer.map_err(|error| io::Error::other(format!("sentinel {}: {error}", self.address)))

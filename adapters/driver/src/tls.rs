@@ -158,7 +158,7 @@ impl Tls {
         };
         let connector = TlsConnector::from(self.config().map_err(io::Error::other)?);
         let connecting = connector.connect(name, Plain(stream));
-        match within(runtime, PATIENCE, connecting).await {
+        match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(stream) => Ok(Box::new(Encrypted(stream))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
                 "the server does not answer in TLS: use redis:// for a port without TLS",
