@@ -1,18 +1,15 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
-use core::future::{Future, poll_fn};
 use core::net::SocketAddr;
-use core::pin::Pin;
-use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
 use std::path::PathBuf;
-use std::time::Instant;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_core::Endpoint;
 
-use crate::runtime::{Alarm, Runtime, Stream};
+use crate::runtime::{Runtime, Stream, within};
 use crate::tls::Tls;
 
 /// Where a node listens.
@@ -62,8 +59,6 @@ impl fmt::Display for Address {
 /// The time between two attempts to connect, as RFC 8305 recommends.
 const APART: Duration = Duration::from_millis(250);
 
-type Attempt<'a> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'a>>;
-
 /// Connects to the address of a node that answers first. The caller sets the time limit.
 pub(crate) async fn connect(
     runtime: &dyn Runtime,
@@ -74,15 +69,7 @@ pub(crate) async fn connect(
         Address::Unix(path) => return runtime.connect_unix(path).await,
     };
     let addresses = runtime.resolve(host, port).await?;
-    let mut race = Race {
-        runtime,
-        waiting: alternate(addresses).into_iter(),
-        running: Vec::new(),
-        next_at: runtime.now(),
-        alarm: Alarm::default(),
-        errors: Vec::new(),
-    };
-    let stream = poll_fn(|cx| race.poll(cx)).await?;
+    let stream = race(runtime, addresses).await?;
     match tls {
         Some(tls) => tls.secure(runtime, stream, host).await,
         None => Ok(stream),
@@ -103,62 +90,37 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     order
 }
 
-/// Attempts to connect. The first one that succeeds wins.
-struct Race<'a> {
-    runtime: &'a dyn Runtime,
-    waiting: std::vec::IntoIter<SocketAddr>,
-    running: Vec<(SocketAddr, Attempt<'a>)>,
-    /// The time of the next attempt, unless one fails before.
-    next_at: Instant,
-    alarm: Alarm,
-    errors: Vec<(SocketAddr, io::Error)>,
-}
-
-impl Race<'_> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Box<dyn Stream>>> {
-        loop {
-            let failed = self.errors.len();
-            let mut running = Vec::new();
-            for (address, mut attempt) in self.running.drain(..) {
-                match attempt.as_mut().poll(cx) {
-                    Poll::Ready(Ok(stream)) => return Poll::Ready(Ok(stream)),
-                    Poll::Ready(Err(error)) => self.errors.push((address, error)),
-                    Poll::Pending => running.push((address, attempt)),
-                }
-            }
-            self.running = running;
-            if self.waiting.len() == 0 {
-                return if self.running.is_empty() {
-                    Poll::Ready(Err(self.error()))
-                } else {
-                    Poll::Pending
-                };
-            }
-            let at_once = self.running.is_empty() || self.errors.len() > failed;
-            if !at_once && self.alarm.poll(cx, self.runtime, self.next_at).is_pending() {
-                return Poll::Pending;
-            }
-            if let Some(address) = self.waiting.next() {
-                let attempt = self.runtime.connect_tcp(address);
-                self.running.push((address, attempt));
-                self.next_at = self.runtime.now() + APART;
-            }
+/// Tries the addresses, and returns the first connection. The next attempt starts after [`APART`], or as soon as one fails.
+async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
+    let mut waiting = alternate(addresses).into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
+    loop {
+        if let Some(address) = waiting.next() {
+            running.push(async move { (address, runtime.connect_tcp(address).await) });
+        }
+        let ended = match waiting.len() {
+            0 => Ok(running.next().await),
+            _ => within(runtime, APART, running.next()).await,
+        };
+        match ended {
+            Ok(Some((_, Ok(stream)))) => return Ok(stream),
+            Ok(Some((address, Err(error)))) => errors.push((address, error)),
+            Ok(None) => return Err(why_unreachable(errors)),
+            Err(_still_running) => {}
         }
     }
+}
 
-    /// Why no address could be reached.
-    fn error(&mut self) -> io::Error {
-        if self.errors.len() == 1
-            && let Some((_, error)) = self.errors.pop()
-        {
-            return error;
-        }
-        let errors = self.errors.iter();
-        let errors: Vec<_> = errors.map(|(at, error)| format!("{at}: {error}")).collect();
-        if errors.is_empty() {
-            return io::Error::other("the host has no address");
-        }
-        io::Error::other(errors.join("; "))
+/// Why no address could be reached.
+fn why_unreachable(mut errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
+    if errors.len() > 1 {
+        let errors = errors.iter().map(|(at, error)| format!("{at}: {error}"));
+        return io::Error::other(errors.collect::<Vec<_>>().join("; "));
+    }
+    match errors.pop() {
+        Some((_, error)) => error,
+        None => io::Error::other("the host has no address"),
     }
 }
 

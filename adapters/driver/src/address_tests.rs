@@ -5,9 +5,11 @@
 )]
 
 use core::future;
-use core::task::Waker;
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use super::*;
 use crate::runtime::{Task, Timer};
