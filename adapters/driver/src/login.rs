@@ -1,17 +1,13 @@
 //! Credentials that a function returns for each connection.
 
-use core::future::{Future, poll_fn};
+use core::future::Future;
 use core::panic::AssertUnwindSafe;
-use core::pin::Pin;
-use core::task::Poll;
 use core::time::Duration;
 use std::io;
-use std::panic::catch_unwind;
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::Credentials;
-
-type LoginFuture = Pin<Box<dyn Future<Output = io::Result<Login>> + Send>>;
 
 /// The credentials for one connection; see [`Builder::logins`](crate::Builder::logins).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +21,7 @@ pub struct Login {
 
 /// The function that returns the credentials for each connection.
 #[derive(Clone)]
-pub(crate) struct Provider(Arc<dyn Fn() -> LoginFuture + Send + Sync>);
+pub(crate) struct Provider(Arc<dyn Fn() -> BoxFuture<'static, io::Result<Login>> + Send + Sync>);
 
 impl Provider {
     pub(crate) fn new<F, A>(ask: F) -> Self
@@ -39,13 +35,9 @@ impl Provider {
     /// # Errors
     /// The function has failed. A panic counts as a failure, because it would end the client and all its locks.
     pub(crate) async fn login(&self) -> io::Result<Login> {
-        let mut asking = None;
-        let login = poll_fn(|cx| {
-            let poll = || asking.get_or_insert_with(|| (self.0)()).as_mut().poll(cx);
-            catch_unwind(AssertUnwindSafe(poll))
-                .unwrap_or_else(|_| Poll::Ready(Err(io::Error::other("the function panicked"))))
-        })
-        .await;
+        let asking = AssertUnwindSafe(async { (self.0)().await });
+        let panicked = |_| Err(io::Error::other("the function panicked"));
+        let login = asking.catch_unwind().await.unwrap_or_else(panicked);
         login.map_err(|error| io::Error::new(error.kind(), format!("no credentials: {error}")))
     }
 }
