@@ -1,8 +1,7 @@
 //! The connection to one node: its socket and its buffers.
 
-use core::future::{Future, poll_fn};
+use core::future::poll_fn;
 use core::mem;
-use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
@@ -10,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
+use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Conn, Credentials, Endpoint, Output};
 
 use crate::login::{Login, Provider};
@@ -38,16 +38,8 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// The upper limit for [`Login::renew_after`].
 const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
 
-/// Ready if the node has answered on a second connection, or can't be reached.
-type Probing = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
-
-type Connecting = Pin<Box<dyn Future<Output = io::Result<Connected>> + Send>>;
-
-/// Ready with new credentials, before those of the connection expire.
-type Renewing = Pin<Box<dyn Future<Output = Login> + Send>>;
-
 /// Ready when the node has moved to another address.
-type Moved = Pin<Box<dyn Future<Output = Endpoint> + Send>>;
+type Moved = BoxFuture<'static, Endpoint>;
 
 /// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
 type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
@@ -60,11 +52,13 @@ pub(crate) struct Transport {
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
-    /// Set while the core checks whether a silent node still answers.
-    probing: Option<Probing>,
+    /// Set while the core checks whether a silent node still answers. Ready if the node has answered on a second connection, or
+    /// can't be reached.
+    probing: Option<BoxFuture<'static, io::Result<()>>>,
     /// Returns new credentials. The timer of the runtime says when they are needed.
     provider: Option<(Provider, Arc<dyn Runtime>)>,
-    renewing: Option<Renewing>,
+    /// Ready with new credentials, before those of the connection expire.
+    renewing: Option<BoxFuture<'static, Login>>,
     /// Whether the futures above were polled since the task was woken.
     looked: bool,
     /// Bytes that were read, for the core.
@@ -92,7 +86,7 @@ struct Flood {
 }
 
 enum SocketState {
-    Connecting(Connecting),
+    Connecting(BoxFuture<'static, io::Result<Connected>>),
     Down,
     Up(Box<dyn Stream>),
 }
@@ -153,7 +147,7 @@ impl Transport {
                 None => None,
             };
             let (stream, watch) = target.connect_watched(&runtime, &newest).await?;
-            let moved = watch.map(|watch| -> Moved { Box::pin(watch.moved()) });
+            let moved = watch.map(|watch| watch.moved().boxed());
             Ok((stream, moved, login))
         };
         self.state = SocketState::Connecting(Box::pin(connecting));
