@@ -13,7 +13,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Conn, Credentials, Endpoint, Output};
 
 use crate::login::{Login, Provider};
-use crate::runtime::{Runtime, Stream, within};
+use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::sentinels::NewestPrimary;
 use crate::target::Target;
 
@@ -158,11 +158,7 @@ impl Transport {
         let (runtime, target) = (Arc::clone(runtime), self.target.clone());
         self.probing = Some(Box::pin(async move {
             let mut stream = target.connect(&runtime).await?;
-            let mut rest = Output::PROBE;
-            while !rest.is_empty() {
-                let written = poll_fn(|cx| stream.poll_write(cx, rest)).await?;
-                rest = rest.get(written.max(1)..).unwrap_or_default();
-            }
+            write_all(&mut *stream, Output::PROBE).await?;
             match poll_fn(|cx| stream.poll_read(cx, &mut [0; 64])).await? {
                 0 => Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => Ok(()),

@@ -13,13 +13,13 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, connect};
-use crate::runtime::{Alarm, Runtime, Stream, within};
+use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 
 /// How long a sentinel may take to answer.
@@ -250,13 +250,7 @@ impl SentinelListener {
         }
         let mut output = BytesMut::new();
         sentinel.encode(&mut output);
-        while !output.is_empty() {
-            let written = poll_fn(|cx| stream.poll_write(cx, &output)).await?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            output.advance(written.min(output.len()));
-        }
+        write_all(&mut *stream, &output).await?;
         let mut connection = SentinelConnection {
             stream,
             sentinel,
