@@ -6,7 +6,7 @@
 use core::cmp::Reverse;
 use core::fmt;
 use core::future::{pending, poll_fn};
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -137,11 +137,10 @@ impl Sentinels {
         };
         let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
         let said = self.first_answers(&**runtime, &mut answers).await;
-        let named = || {
-            said.iter()
-                .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?)))
-        };
-        let best = named().min_by_key(|(_, it)| Reverse(it.epoch));
+        let named = said
+            .iter()
+            .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?)));
+        let best = named.clone().min_by_key(|(_, it)| Reverse(it.epoch));
         let Some((named_by, primary)) =
             best.and_then(|(place, it)| Some((self.sentinels.get(place)?, it)))
         else {
@@ -149,7 +148,7 @@ impl Sentinels {
             let errors: Vec<_> = errors.map(io::Error::to_string).collect();
             return Err(io::Error::other(errors.join("; ")));
         };
-        let agreeing = named().filter(|(_, it)| it.endpoint == primary.endpoint);
+        let agreeing = named.filter(|(_, it)| it.endpoint == primary.endpoint);
         Ok(PrimaryWatch {
             agreeing: agreeing.map(|(place, _)| place).collect(),
             primary: primary.clone(),
@@ -272,12 +271,10 @@ impl SentinelConnection {
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<NamedPrimary>> {
         let mut chunk = [0; CHUNK];
         for _ in 0..READS {
-            let len = match self.stream.poll_read(cx, &mut chunk) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-                Poll::Ready(Ok(len)) => len,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            };
+            let len = ready!(self.stream.poll_read(cx, &mut chunk))?;
+            if len == 0 {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
             self.input
                 .extend_from_slice(chunk.get(..len).unwrap_or(&chunk));
             match self.sentinel.receive(&mut self.input) {
