@@ -64,10 +64,11 @@ impl NodeUrl {
     /// A node at another address, with the same database and credentials.
     #[must_use]
     pub fn at(&self, target: Target) -> Self {
-        let credentials = self.config.credentials.clone();
-        let (username, password) =
-            credentials.map_or((None, None), |it| (it.username, Some(it.password)));
-        Self::new(target, self.config.database, username, password)
+        Self::new(
+            target,
+            self.config.database,
+            self.config.credentials.clone(),
+        )
     }
 
     /// The settings of the node for the core: name, database and credentials.
@@ -76,12 +77,7 @@ impl NodeUrl {
         self.config
     }
 
-    fn new(
-        target: Target,
-        database: u32,
-        username: Option<String>,
-        password: Option<String>,
-    ) -> Self {
+    fn new(target: Target, database: u32, credentials: Option<Credentials>) -> Self {
         let name = match database {
             0 => target.to_string(),
             _ => format!("{target}/{database}"),
@@ -89,7 +85,7 @@ impl NodeUrl {
         let mut config = NodeConfig::new(name);
         config.database = database;
         config.tls = target.uses_tls();
-        config.credentials = password.map(|password| Credentials { username, password });
+        config.credentials = credentials;
         Self { target, config }
     }
 }
@@ -208,7 +204,8 @@ impl<'a> UrlParts<'a> {
         let decode = |text: Option<&str>, what| text.map(|it| decoded(it, what)).transpose();
         let username = decode(self.username, "user name")?;
         let password = decode(self.password, "password")?;
-        credentials(target, database, username, password)
+        let credentials = credentials(username, password)?;
+        Ok(NodeUrl::new(target, database, credentials))
     }
 }
 
@@ -375,7 +372,8 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
         }
     }
     let target = Target::Fixed(Address::Unix(PathBuf::from(path)));
-    credentials(target, database, username, password)
+    let credentials = credentials(username, password)?;
+    Ok(NodeUrl::new(target, database, credentials))
 }
 
 /// The parameters of `name=value&name=value`, with decoded values. A `+` is not a space here, because random passwords
@@ -388,22 +386,16 @@ fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), UrlFau
     })
 }
 
+/// The credentials of a URL. An empty user name or password counts as none.
 fn credentials(
-    target: Target,
-    database: u32,
     username: Option<String>,
     password: Option<String>,
-) -> Result<NodeUrl, UrlFault> {
-    let [username, password] = given([username, password])?;
-    Ok(NodeUrl::new(target, database, username, password))
-}
-
-/// The user name and the password, if they are not empty.
-fn given(credentials: [Option<String>; 2]) -> Result<[Option<String>; 2], UrlFault> {
-    let given = credentials.map(|text| text.filter(|text| !text.is_empty()));
-    match given {
-        [Some(_), None] => Err(UrlFault::UserWithoutPassword),
-        _ => Ok(given),
+) -> Result<Option<Credentials>, UrlFault> {
+    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+    match (given(username), given(password)) {
+        (username, Some(password)) => Ok(Some(Credentials { username, password })),
+        (Some(_), None) => Err(UrlFault::UserWithoutPassword),
+        (None, None) => Ok(None),
     }
 }
 
@@ -439,7 +431,7 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
             _ => return Err(UrlFault::Parameter(name.to_owned())),
         }
     }
-    let [username, password] = given([username, password])?;
+    let credentials = credentials(username, password)?;
     let (name, database) = url.path.split_once('/').unwrap_or((url.path, ""));
     let name = decoded(name, "name")?;
     if name.is_empty() {
@@ -451,7 +443,7 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let target = Target::Watched(Arc::new(Sentinels {
         name,
         sentinels,
-        credentials: password.map(|password| Credentials { username, password }),
+        credentials,
         tls,
     }));
     url.node(target, database)
