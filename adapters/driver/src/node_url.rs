@@ -147,12 +147,11 @@ fn is_list(text: &str) -> bool {
 }
 
 /// The parts of `[user[:password]@]address[/path][?query]`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct UrlParts<'a> {
+struct UrlParts<'a> {
     username: Option<&'a str>,
     password: Option<&'a str>,
-    pub(crate) address: &'a str,
-    pub(crate) path: &'a str,
+    address: &'a str,
+    path: &'a str,
     query: &'a str,
 }
 
@@ -188,15 +187,8 @@ impl<'a> UrlParts<'a> {
         })
     }
 
-    /// The parameters of the query: names and decoded values.
-    pub(crate) fn parameters(
-        &self,
-    ) -> impl Iterator<Item = Result<(&'a str, String), UrlFault>> + use<'a> {
-        parameters(self.query)
-    }
-
     /// The node at `target`, with this database and the credentials of the URL.
-    pub(crate) fn node(&self, target: Target, database: &str) -> Result<NodeUrl, UrlFault> {
+    fn node(&self, target: Target, database: &str) -> Result<NodeUrl, UrlFault> {
         let database = match database {
             "" => 0,
             text => number(text)?,
@@ -286,7 +278,7 @@ pub enum UrlFault {
 fn tcp(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let target = Target::Fixed(address(url.address, DEFAULT_PORT, tls)?);
     let mut database = url.path.to_owned();
-    for parameter in url.parameters() {
+    for parameter in parameters(url.query) {
         match parameter? {
             ("db", number) if database.is_empty() => database = number,
             // ignored: the client negotiates the protocol itself
@@ -298,11 +290,7 @@ fn tcp(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
 }
 
 /// Parses `host[:port]`. An IPv6 address needs no brackets if it can't be mistaken for one with a port.
-pub(crate) fn address(
-    text: &str,
-    default_port: u16,
-    tls: Option<Tls>,
-) -> Result<Address, UrlFault> {
+fn address(text: &str, default_port: u16, tls: Option<Tls>) -> Result<Address, UrlFault> {
     if text.contains([',', ' ']) {
         return Err(UrlFault::List);
     }
@@ -405,11 +393,11 @@ fn number(text: &str) -> Result<u32, UrlFault> {
 }
 
 /// Whether the text has only digits. `parse` alone would accept a sign.
-pub(crate) fn is_number(text: &str) -> bool {
+fn is_number(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-pub(crate) fn decoded(text: &str, what: &'static str) -> Result<String, UrlFault> {
+fn decoded(text: &str, what: &'static str) -> Result<String, UrlFault> {
     let text = percent_decode_str(text).decode_utf8();
     text.map(Into::into).map_err(|_| UrlFault::Utf8(what))
 }
@@ -421,7 +409,7 @@ const SENTINEL_PORT: u16 = 26379;
 fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let mut sentinels = vec![address(url.address, SENTINEL_PORT, tls.clone())?];
     let (mut username, mut password) = (None, None);
-    for parameter in url.parameters() {
+    for parameter in parameters(url.query) {
         let (name, value) = parameter?;
         match name {
             "sentinel" => sentinels.push(address(&value, SENTINEL_PORT, tls.clone())?),
@@ -453,7 +441,7 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
 ///
 /// This function also accepts invalid URLs. It hides everything before the last `@`, and all parameter values except `db`. It
 /// also hides a malformed part, which may be half of a password: a list splits `redis://:pass,word@host` at the comma.
-pub(crate) fn redacted(url: &str) -> String {
+fn redacted(url: &str) -> String {
     let (scheme, rest) = split_scheme(url);
     let has_scheme = rest.len() < url.len();
     let (credentials, rest) = match rest.rsplit_once('@') {
