@@ -24,25 +24,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// of letters, digits and `-_.%:`. Every client that has the text can take the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    pub(crate) key: Bytes,
-    pub(crate) detached: Detached,
-    pub(crate) ttl: Duration,
+    key: Bytes,
+    detached: Detached,
+    ttl: Duration,
     /// The end of the lease, in milliseconds since 1970.
-    pub(crate) ends: u64,
+    ends: u64,
 }
 
 impl Ticket {
-    pub(crate) fn new(key: Bytes, detached: Detached, ttl: Duration, left: Duration) -> Self {
-        let ends = SystemTime::now().duration_since(UNIX_EPOCH);
-        let ends = (ends.unwrap_or_default() + left).as_millis();
-        Self {
-            key,
-            detached,
-            ttl,
-            ends: u64::try_from(ends).unwrap_or(u64::MAX),
-        }
-    }
-
     /// The key of the lock.
     #[must_use]
     pub const fn key(&self) -> &Bytes {
@@ -146,7 +135,14 @@ impl Guard {
         let (ttl, left) = (self.ttl(), self.remaining());
         // the guard is dropped afterwards, but has nothing to release
         self.give_away().map_err(|_unknown| DetachError::Lost)?;
-        Ok(Ticket::new(self.key().clone(), detached, ttl, left))
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let ends = (now.unwrap_or_default() + left).as_millis();
+        Ok(Ticket {
+            key: self.key().clone(),
+            detached,
+            ttl,
+            ends: u64::try_from(ends).unwrap_or(u64::MAX),
+        })
     }
 }
 
