@@ -13,7 +13,7 @@ use quorlock_core::{
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, RunError};
 use crate::guard::{Guard, LostFuture, Release};
-use crate::request::Request;
+use crate::request::{Request, invalid};
 use crate::runtime::within;
 
 /// The longest pause between two checks of a job that another host runs.
@@ -202,17 +202,12 @@ impl Job {
     /// See [`AcquireError`]. It is [`Unreachable`](AcquireError::Unreachable) if some nodes have the mark of the job, and too few
     /// others answer to know whether the job is done.
     pub async fn acquire_within(&self, patience: Duration) -> Result<JobTurn, AcquireError> {
+        let keys = self.request.keys()?;
         if self.done_for > Ttl::MAX.as_duration() {
-            return Err(AcquireError::BadRequest {
-                keys: self.request.keys()?.clone(),
-                fault: RequestError::Ttl(TtlError::TooLong(self.done_for)),
-            });
+            return Err(invalid(keys, TtlError::TooLong(self.done_for).into()));
         }
-        if !self.done_for.is_zero() && self.request.keys()?.are_several() {
-            return Err(AcquireError::BadRequest {
-                keys: self.request.keys()?.clone(),
-                fault: RequestError::SeveralInJob,
-            });
+        if !self.done_for.is_zero() && keys.are_several() {
+            return Err(invalid(keys, RequestError::SeveralInJob));
         }
         let began = self.now();
         // check often enough to see the "done" mark before it expires
@@ -263,10 +258,8 @@ impl Job {
 
     /// The error of a host that does not know whether the job is done, and has waited since `began`.
     fn in_doubt(&self, doubt: Doubt, began: Instant) -> AcquireError {
-        match self
-            .request
-            .refusal(self.now().saturating_duration_since(began))
-        {
+        let waited = self.now().saturating_duration_since(began);
+        match self.request.refusal(waited) {
             Ok(mut refusal) => {
                 (refusal.problems, refusal.held_here) = (doubt.problems, false);
                 AcquireError::Unreachable { refusal }

@@ -200,7 +200,7 @@ impl Request {
 }
 
 /// The error for a request that can't start.
-fn invalid(keys: &Keys, fault: RequestError) -> AcquireError {
+pub(crate) fn invalid(keys: &Keys, fault: RequestError) -> AcquireError {
     if fault == RequestError::Closed {
         return AcquireError::Closed;
     }
