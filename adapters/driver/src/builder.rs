@@ -258,16 +258,12 @@ impl Builder {
         let connections = connections.map(|node| Transport::new(node.target().clone()));
         let connections = connections.collect();
         config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
-        for node in &mut config.nodes {
+        let (cluster, cluster_tls) = cluster_of(self.seeds)?.unzip();
+        config.cluster = cluster;
+        let cluster_node = config.cluster.as_mut().map(|cluster| &mut cluster.node);
+        for node in config.nodes.iter_mut().chain(cluster_node) {
             node.client_name = Some(name.clone());
             node.accept_eviction = self.accept_eviction;
-        }
-        let mut cluster_tls = None;
-        if let Some((mut cluster, tls)) = cluster_of(self.seeds)? {
-            cluster_tls = tls;
-            cluster.node.client_name = Some(name);
-            cluster.node.accept_eviction = self.accept_eviction;
-            config.cluster = Some(cluster);
         }
         let votes_needed = config.votes_needed()?;
         let runtime = (self.runtime)().map_err(BuildError::Runtime)?;
@@ -275,7 +271,7 @@ impl Builder {
         let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
         let mut state =
             ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);
-        state.cluster_tls = cluster_tls;
+        state.cluster_tls = cluster_tls.flatten();
         state.provider = self.provider;
         let state = Arc::new(state);
         runtime.spawn(Box::pin(Driver::new(Arc::clone(&state))));
@@ -310,12 +306,12 @@ fn cluster_of(seeds: Vec<NodeUrl>) -> Result<Option<(ClusterConfig, Option<Tls>)
         let endpoint = Endpoint::new(host.as_str(), *port);
         let mut node = seed.clone().into_config();
         node.name.clear();
-        let (cluster, first) = cluster.get_or_insert_with(|| {
+        let (cluster, _) = cluster.get_or_insert_with(|| {
             let mut cluster = ClusterConfig::new([]);
             cluster.node = node.clone();
             (cluster, tls.clone())
         });
-        if cluster.node != node || first.is_some() != tls.is_some() {
+        if cluster.node != node {
             return Err(fault(SeedFault::Differs));
         }
         cluster.seeds.push(endpoint);
