@@ -93,8 +93,8 @@ pub(crate) struct ClientState {
     pub(crate) lost_notice: Duration,
     pub(crate) max_ttl: Duration,
     /// Set when the client is closed or its task has ended.
-    pub(crate) closed: Arc<Watched<Option<Closed>>>,
-    pub(crate) node_changes: Arc<Watched<NodeChanges>>,
+    pub(crate) closed: Watched<Option<Closed>>,
+    pub(crate) node_changes: Watched<NodeChanges>,
     /// In the order of the core's nodes.
     connections: Mutex<Vec<Transport>>,
     shared: Mutex<Shared>,
@@ -146,8 +146,8 @@ impl ClientState {
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
             max_ttl: config.max_ttl.as_duration(),
-            closed: Arc::new(Watched::new(None)),
-            node_changes: Arc::default(),
+            closed: Watched::default(),
+            node_changes: Watched::default(),
             connections: Mutex::new(connections),
             shared: Mutex::new(Shared {
                 core,

@@ -19,10 +19,12 @@ pub(crate) fn wake(wakers: &mut Wakers) {
 }
 
 /// A value, with the wakers of the futures that wait for it to change.
+#[derive(Default)]
 pub(crate) struct Watched<S> {
     inner: Mutex<Contents<S>>,
 }
 
+#[derive(Default)]
 struct Contents<S> {
     value: S,
     /// Boxed, because every lock has a `Watched`, and most never have a waiter.
@@ -118,12 +120,6 @@ impl<S> Watched<S> {
 
     fn lock(&self) -> MutexGuard<'_, Contents<S>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<S: Default> Default for Watched<S> {
-    fn default() -> Self {
-        Self::new(S::default())
     }
 }
 
