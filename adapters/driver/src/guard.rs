@@ -446,12 +446,9 @@ impl Release {
 
 impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (", self.verdict)?;
-        for (position, (name, verdict)) in self.nodes().enumerate() {
-            let comma = if position == 0 { "" } else { ", " };
-            write!(f, "{comma}{name}: {verdict}")?;
-        }
-        write!(f, "{})", ErrorList(&self.errors))
+        let answer = |(name, verdict)| format!("{name}: {verdict}");
+        let answers = self.nodes().map(answer).collect::<Vec<_>>().join(", ");
+        write!(f, "{} ({answers}{})", self.verdict, ErrorList(&self.errors))
     }
 }
 

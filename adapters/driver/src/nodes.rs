@@ -53,7 +53,7 @@ impl NodeNames {
 
 impl PartialEq for NodeNames {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.iter().eq(other.iter())
+        self.iter().eq(other.iter())
     }
 }
 
@@ -70,11 +70,7 @@ impl fmt::Display for NodeNames {
         if self.is_empty() {
             return f.write_str("none");
         }
-        for (position, name) in self.iter().enumerate() {
-            let comma = if position == 0 { "" } else { ", " };
-            write!(f, "{comma}{name}")?;
-        }
-        Ok(())
+        f.write_str(&self.iter().collect::<Vec<_>>().join(", "))
     }
 }
 
