@@ -128,6 +128,10 @@ impl Guard {
         if self.keys().are_several() {
             return Err(DetachError::SeveralKeys);
         }
+        // the guard may know of a loss that the core does not know of, as after the end of the client's task
+        if !self.is_held() {
+            return Err(DetachError::Lost);
+        }
         let detached = Detached {
             owner: self.owner(),
             token: self.token(),

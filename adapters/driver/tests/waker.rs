@@ -14,7 +14,9 @@ use std::task::Wake;
 use std::thread;
 use std::time::Instant;
 
-use quorlock_driver::{AcquireError, Builder, Client, Guard, Runtime, Stream, Task, Timer};
+use quorlock_driver::{
+    AcquireError, Builder, Client, DetachError, Guard, Runtime, Stream, Task, Timer,
+};
 use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 
 /// A runtime with one node in memory. Its sockets and timers never wake a task.
@@ -321,6 +323,13 @@ fn requests_and_releases_in_the_inbox_end_with_the_task() {
     assert!(release.poll().is_some());
     let later = pin!(client.lock("b").acquire()).poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(later, Poll::Ready(Err(AcquireError::Closed))));
+}
+
+#[test]
+fn a_lock_that_is_lost_with_the_task_gets_no_ticket() {
+    let (_runtime, _client, task, guard) = start();
+    drop(task);
+    assert_eq!(guard.detach(), Err(DetachError::Lost));
 }
 
 #[test]
