@@ -227,6 +227,9 @@ pub enum UrlFault {
     /// The database is not a number from 0 to 2^32 - 1.
     #[error("the database must be a number from 0 to {}", u32::MAX)]
     Database,
+    /// The URL names the database in its path and as `db=`, or has two `db=`.
+    #[error("the URL names the database twice: remove one of them")]
+    DatabaseTwice,
     /// The host contains a character that no host name has.
     #[error("the host must be a name or an IP address")]
     Host,
@@ -281,6 +284,7 @@ fn tcp(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     for parameter in parameters(url.query) {
         match parameter? {
             ("db", number) if database.is_empty() => database = number,
+            ("db", _) => return Err(UrlFault::DatabaseTwice),
             // ignored: the client negotiates the protocol itself
             ("protocol", _) => {}
             (other, _) => return Err(UrlFault::Parameter(other.to_owned())),
@@ -348,11 +352,12 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
-    let (mut database, mut username, mut password) = (0, None, None);
+    let (mut database, mut username, mut password) = (None, None, None);
     for parameter in parameters(query) {
         let (name, value) = parameter?;
         match name {
-            "db" => database = number(&value)?,
+            "db" if database.is_some() => return Err(UrlFault::DatabaseTwice),
+            "db" => database = Some(number(&value)?),
             "user" => username = Some(value),
             "pass" => password = Some(value),
             _ if password.is_some() => return Err(UrlFault::PasswordAmpersand),
@@ -361,7 +366,7 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
     }
     let target = Target::Fixed(Address::Unix(PathBuf::from(path)));
     let credentials = credentials(username, password)?;
-    Ok(NodeUrl::new(target, database, credentials))
+    Ok(NodeUrl::new(target, database.unwrap_or(0), credentials))
 }
 
 /// The parameters of `name=value&name=value`, with decoded values. A `+` is not a space here, because random passwords

@@ -152,6 +152,9 @@ fn bad_urls_are_named_and_passwords_are_not() {
         ("unix:///dir/", "path is missing"),
         ("unix://run/sock", "must be absolute"),
         ("unix:///s?db=", "must be a number"),
+        ("unix:///s?db=1&db=2", "names the database twice"),
+        ("redis://h/0?db=1", "names the database twice"),
+        ("redis://h?db=1&db=2", "names the database twice"),
         ("unix:///s?passwd=secret", "unknown parameter `passwd`"),
         ("unix:///s?pass=a&secret", "write `&` in a password as %26"),
         (
