@@ -7,17 +7,18 @@ use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
 
+use futures_util::future::join_all;
 use quorlock_core::{
-    Problem, Ttl,
+    Problem,
     commands::{Answer, ArmReply, Operation, RunId, TimedAnswer},
     server::{ARMED_KEY, script},
 };
-use quorlock_tokio::ConfigError;
+use quorlock_tokio::{ConfigError, NodeUrl};
 use serde::Serialize;
 
 use crate::args::ArmArgs;
 use crate::client::block_on;
-use crate::connection::{AdminConnection, Settings, ask_all};
+use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
 use crate::report::Millis;
@@ -71,13 +72,8 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
             nodes.push(node);
         }
     }
-    let settings = Settings {
-        accept_eviction: args.nodes.accept_eviction,
-        patience: args.wait,
-    };
-    let (max_ttl, bootstrap) = (args.nodes.max_ttl, args.bootstrap);
-    let ask = move |connection| ask(connection, max_ttl, bootstrap);
-    let answers = block_on(async { Ok(ask_all(nodes.into_iter().map(Ok), settings, ask).await) })?;
+    let asked = nodes.into_iter().map(|node| ask(node, args));
+    let answers = block_on(async { Ok(join_all(asked).await) })?;
     // a server may vote in several shards, but only once in each
     let mut known = HashMap::new();
     let mut all = Vec::new();
@@ -100,11 +96,9 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
 }
 
 /// Sends the same script as a client does when it connects. Clients never set `bootstrap`.
-async fn ask(
-    mut connection: AdminConnection,
-    max_ttl: Ttl,
-    bootstrap: bool,
-) -> io::Result<(RunId, ArmOutcome)> {
+async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
+    let (max_ttl, bootstrap) = (args.nodes.max_ttl, args.bootstrap);
+    let mut connection = AdminConnection::open(node, args.nodes.accept_eviction, args.wait).await?;
     let info = connection.info();
     let Some(run_id) = info.run_id else {
         let error = match &info.refusal {

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_tokio::{
     BuildError, Builder, Client, Fairness, Guard, Login, NodeStatus, NodeWatch, Problem, Request,
@@ -162,16 +163,10 @@ impl Clients {
 
     /// Waits up to `patience` until all nodes have confirmed the releases. Returns the nodes that have not.
     pub(crate) async fn close(self, patience: Duration) -> Vec<String> {
-        let close = |(_, client): (_, Client)| {
-            tokio::spawn(async move { client.close(patience).await.unconfirmed })
-        };
-        let closing: Vec<_> = self.all.into_iter().map(close).collect();
+        let closing = self.all.iter().map(|(_, client)| client.close(patience));
         let mut unconfirmed = Vec::new();
-        for closed in closing {
-            // if the task has panicked, the panic was printed
-            if let Ok(nodes) = closed.await {
-                unconfirmed.extend(nodes.iter().map(str::to_owned));
-            }
+        for closed in join_all(closing).await {
+            unconfirmed.extend(closed.unconfirmed.iter().map(str::to_owned));
         }
         if !unconfirmed.is_empty() {
             tracing::warn!(

@@ -19,47 +19,14 @@ use tokio::time::timeout;
 
 const CHUNK: usize = 4 * 1024;
 
-/// How to connect to nodes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
-    pub(crate) accept_eviction: bool,
-    /// How long a node may take to accept a connection, and to answer each command.
-    pub(crate) patience: Duration,
-}
-
 /// A connection after its handshake.
 pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     session: Session<()>,
     opened: Monotonic,
     output: BytesMut,
+    /// How long the node may take to accept the connection, and to answer each command.
     patience: Duration,
-}
-
-/// Calls `ask` for all nodes at the same time, each with a new connection. The results are in the order of `nodes`. An
-/// error in `nodes` is the result for that node.
-pub(crate) async fn ask_all<T, F>(
-    nodes: impl Iterator<Item = io::Result<NodeUrl>>,
-    settings: Settings,
-    ask: impl Fn(AdminConnection) -> F + Clone + Send + 'static,
-) -> Vec<io::Result<T>>
-where
-    T: Send + 'static,
-    F: Future<Output = io::Result<T>> + Send,
-{
-    let start = |node: io::Result<NodeUrl>| {
-        let ask = ask.clone();
-        tokio::spawn(async move {
-            let connection = AdminConnection::open(node?, settings).await?;
-            ask(connection).await
-        })
-    };
-    let started: Vec<_> = nodes.map(start).collect();
-    let mut answers = Vec::new();
-    for answer in started {
-        answers.push(answer.await.unwrap_or_else(|error| Err(error.into())));
-    }
-    answers
 }
 
 /// Fails if `work` takes longer than `patience`.
@@ -73,12 +40,15 @@ impl AdminConnection {
     ///
     /// # Errors
     /// The node can't be reached, or refuses the client.
-    async fn open(url: NodeUrl, settings: Settings) -> io::Result<Self> {
-        let patience = settings.patience;
+    pub(crate) async fn open(
+        url: NodeUrl,
+        accept_eviction: bool,
+        patience: Duration,
+    ) -> io::Result<Self> {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
         let stream = within(patience, url.target().connect(&runtime)).await?;
         let mut config = url.into_config();
-        config.accept_eviction = settings.accept_eviction;
+        config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,
             session: Session::new(config, DecodeLimits::DEFAULT),

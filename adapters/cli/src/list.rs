@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quorlock_resp::{Items, Value};
 use quorlock_tokio::{Holder, Owner};
 
@@ -32,9 +33,9 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
         let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
         for group in groups {
             let mut observer = Observer::start(&args.ask, &group).await?;
-            let pattern = Bytes::copy_from_slice(args.pattern.as_bytes());
+            let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
-            let answers = observer.ask_all(move |node| locks_of(node, pattern.clone(), is_cluster));
+            let answers = observer.ask_all(|node| locks_of(node, pattern, is_cluster));
             // several nodes have the same lock
             let (mut keys, mut unread) = (BTreeSet::new(), Vec::new());
             for (node, answer) in answers.await {
@@ -58,14 +59,11 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             }
             let keys: Vec<Bytes> = keys.into_iter().collect();
             for some in keys.chunks(AT_ONCE) {
-                let ask = |key: &Bytes| {
-                    let (client, key) = (observer.client.clone(), key.clone());
-                    tokio::spawn(async move { (client.inspect(&key).await, key) })
-                };
+                let answers = join_all(some.iter().map(|key| observer.client.inspect(key))).await;
                 let mut held = Vec::new();
-                for asked in some.iter().map(ask).collect::<Vec<_>>() {
+                for (key, answer) in some.iter().zip(answers) {
                     // an error means that this key can't be a lock
-                    if let Ok((Ok(status), key)) = asked.await
+                    if let Ok(status) = answer
                         && status.holder != Holder::Free
                     {
                         held.push((key, status));
@@ -74,7 +72,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                 let locks = held.iter().map(|(_, status)| status);
                 observer.find_holders(locks).await;
                 for (key, status) in held {
-                    lines.push(observer.line(key, &status).await);
+                    lines.push(observer.line(key.clone(), &status).await);
                 }
             }
         }
@@ -85,13 +83,13 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
 /// The keys of a node that have an owner as their value.
 async fn locks_of(
     mut node: AdminConnection,
-    pattern: Bytes,
+    pattern: &[u8],
     is_cluster: bool,
 ) -> io::Result<Vec<Bytes>> {
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
     loop {
-        let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", PAGE];
+        let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", PAGE];
         let (next, keys) = node.call(&scan, page).await??;
         // reads one byte more than an owner has, to notice longer values
         let length = Owner::LEN.to_string();

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
+use futures_util::future::{TryFutureExt, join_all};
 use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem, Target, Timing,
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::args::AskArgs;
 use crate::client::{builder, start};
-use crate::connection::{AdminConnection, Settings, ask_all};
+use crate::connection::AdminConnection;
 use crate::exit::Failed;
 use crate::nodes::NodeGroup;
 use crate::report::{KeyNames, Millis, span};
@@ -27,7 +28,8 @@ const ID: usize = 8;
 pub(crate) struct Observer {
     pub(crate) client: Client,
     urls: Vec<NodeUrl>,
-    settings: Settings,
+    accept_eviction: bool,
+    patience: Duration,
     /// The name and address of each known client, by the first digits of its owners.
     names: HashMap<String, Option<String>>,
 }
@@ -116,10 +118,8 @@ impl Observer {
         Ok(Self {
             client,
             urls: group.nodes(&args.nodes)?,
-            settings: Settings {
-                accept_eviction: args.nodes.accept_eviction,
-                patience,
-            },
+            accept_eviction: args.nodes.accept_eviction,
+            patience,
             names: HashMap::new(),
         })
     }
@@ -156,7 +156,7 @@ impl Observer {
         if new.is_empty() {
             return;
         }
-        let known = self.ask_all(|mut node| async move { clients(&mut node).await });
+        let known = self.ask_all(clients);
         let known = known.await.into_iter().filter_map(|(_, names)| names.ok());
         let known = known.flatten().map(|(id, name)| (id, Some(name)));
         self.names.extend(known);
@@ -168,25 +168,25 @@ impl Observer {
 
     /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results by the names of the
     /// nodes.
-    pub(crate) async fn ask_all<T, F>(
+    pub(crate) async fn ask_all<T, F: Future<Output = io::Result<T>>>(
         &self,
-        ask: impl Fn(AdminConnection) -> F + Clone + Send + 'static,
-    ) -> Vec<(String, io::Result<T>)>
-    where
-        T: Send + 'static,
-        F: Future<Output = io::Result<T>> + Send,
-    {
-        let nodes = self.client.nodes();
-        let url = |node: &NodeStatus| match &node.problem {
-            None | Some(Problem::Quarantined(_)) => {
-                let url = self.url(&node.name);
-                url.ok_or_else(|| io::Error::other("its address is unknown"))
-            }
-            Some(problem) => Err(io::Error::other(problem.to_string())),
+        ask: impl Fn(AdminConnection) -> F,
+    ) -> Vec<(String, io::Result<T>)> {
+        let ask_node = async |node: NodeStatus| {
+            let answer = self.connect(&node).and_then(&ask).await;
+            (node.name, answer)
         };
-        let answers = ask_all(nodes.iter().map(url), self.settings, ask).await;
-        let names = nodes.into_iter().map(|node| node.name);
-        names.zip(answers).collect()
+        join_all(self.client.nodes().into_iter().map(ask_node)).await
+    }
+
+    /// Opens a new connection to a node, unless the client knows that it can't be used.
+    async fn connect(&self, node: &NodeStatus) -> io::Result<AdminConnection> {
+        let url = match &node.problem {
+            None | Some(Problem::Quarantined(_)) => self.url(&node.name),
+            Some(problem) => return Err(io::Error::other(problem.to_string())),
+        };
+        let url = url.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        AdminConnection::open(url, self.accept_eviction, self.patience).await
     }
 
     /// The URL of the node with this name. A cluster has more nodes than those on the command line.
@@ -210,7 +210,7 @@ impl Observer {
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.
-async fn clients(node: &mut AdminConnection) -> io::Result<HashMap<String, String>> {
+async fn clients(mut node: AdminConnection) -> io::Result<HashMap<String, String>> {
     node.call(&[b"CLIENT", b"LIST"], |reply| {
         let (Value::Bulk(list) | Value::Verbatim { text: list, .. }) = reply else {
             return HashMap::new();

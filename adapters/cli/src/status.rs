@@ -143,7 +143,7 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
         let is_refused = CODES.iter().any(|code| line.starts_with(code));
         is_refused.then(|| ServerError::new(line))
     };
-    let answers = observer.ask_all(move |mut node| async move { node.call(&PROBE, refusal).await });
+    let answers = observer.ask_all(async |mut node| node.call(&PROBE, refusal).await);
     for (name, answer) in answers.await {
         if let Ok(Some(error)) = answer {
             note_refusal(nodes, &name, error);
