@@ -35,50 +35,63 @@ pub(crate) struct Observer {
 }
 
 /// The state of a lock on a quorum of the nodes.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct KeyLine {
     #[serde(flatten)]
     key: KeyNames,
-    pub(crate) state: Holding,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) owner: Option<String>,
-    /// The name and address of the holder, from the client list of a server.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    client: Option<String>,
-    /// When the lock is free, if its lease is not renewed; `None` if that is unknown.
-    #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
-    left: Option<Millis>,
+    #[serde(flatten)]
+    pub(crate) holding: Holding,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+/// The state of a lock on one node, or on a quorum. In JSON, `state` is the name of the variant.
+#[derive(Clone, Debug, Serialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum Holding {
-    Done,
+    /// The mark of a job that is done.
+    Done {
+        #[serde(rename = "left_ms")]
+        left: Millis,
+    },
     Free,
-    Held,
-    Unknown,
+    Held {
+        owner: String,
+        /// The name and address of the holder, from the client list of a server.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        client: Option<String>,
+        /// When the lock is free, if its lease is not renewed; `None` if its key does not expire.
+        #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
+        left: Option<Millis>,
+    },
+    Unknown {
+        /// The error of one node; `None` for a quorum.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
 }
 
-impl KeyLine {
+impl Holding {
+    /// The state without the remaining time, such as "free".
     pub(crate) fn state(&self) -> String {
-        let owner = self.owner.as_deref().map(short);
-        match (self.state, self.client.as_deref().or(owner)) {
-            (Holding::Done, _) => "done".to_owned(),
-            (Holding::Free, _) => "free".to_owned(),
-            (Holding::Held, Some(holder)) => format!("held by {holder}"),
-            (Holding::Held | Holding::Unknown, _) => {
-                "unknown, too few nodes have answered".to_owned()
+        match self {
+            Self::Done { .. } => "done".to_owned(),
+            Self::Free => "free".to_owned(),
+            Self::Held { owner, client, .. } => {
+                format!("held by {}", client.as_deref().unwrap_or(short(owner)))
             }
+            Self::Unknown { error: Some(error) } => error.clone(),
+            Self::Unknown { error: None } => "unknown, too few nodes have answered".to_owned(),
         }
     }
 
     /// The remaining time, such as ", 3.0s left".
     pub(crate) fn rest(&self) -> String {
-        match (self.state, self.left) {
-            (Holding::Done, Some(Millis(left))) => format!(", again in {}", span(left)),
-            (Holding::Held, Some(Millis(left))) => format!(", {} left", span(left)),
-            (Holding::Held, None) => ", without a TTL".to_owned(),
-            _ => String::new(),
+        match self {
+            Self::Done { left } => format!(", again in {}", span(left.0)),
+            Self::Held { left, .. } => match left {
+                Some(left) => format!(", {} left", span(left.0)),
+                None => ", without a TTL".to_owned(),
+            },
+            Self::Free | Self::Unknown { .. } => String::new(),
         }
     }
 }
@@ -126,32 +139,26 @@ impl Observer {
 
     /// Describes the state of a lock.
     pub(crate) async fn line(&mut self, key: Bytes, status: &LockStatus) -> KeyLine {
-        let key = KeyNames(Keys::from(key));
-        let (state, owner, left) = match &status.holder {
-            Holder::Done(left) => (Holding::Done, None, Some(Millis(*left))),
-            Holder::Free => (Holding::Free, None, None),
-            Holder::Held { owner, left } => (Holding::Held, Some(text(owner)), left.map(Millis)),
-            Holder::Unknown => (Holding::Unknown, None, None),
-        };
         self.find_holders([status]).await;
-        let id = owner.as_deref().and_then(|owner| owner.get(..ID));
-        let client = id.and_then(|id| self.names.get(id).cloned().flatten());
-        KeyLine {
-            key,
-            state,
-            owner,
-            client,
-            left,
-        }
+        let holding = match &status.holder {
+            Holder::Done(left) => Holding::Done {
+                left: Millis(*left),
+            },
+            Holder::Free => Holding::Free,
+            Holder::Held { owner, left } => Holding::Held {
+                owner: text(owner),
+                client: client_id(status).and_then(|id| self.names.get(&id)?.clone()),
+                left: left.map(Millis),
+            },
+            Holder::Unknown => Holding::Unknown { error: None },
+        };
+        let key = KeyNames(Keys::from(key));
+        KeyLine { key, holding }
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them.
     pub(crate) async fn find_holders(&mut self, locks: impl IntoIterator<Item = &LockStatus>) {
-        let id = |lock: &LockStatus| match &lock.holder {
-            Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
-            Holder::Done(_) | Holder::Free | Holder::Unknown => None,
-        };
-        let ids = locks.into_iter().filter_map(id);
+        let ids = locks.into_iter().filter_map(client_id);
         let new: Vec<_> = ids.filter(|id| !self.names.contains_key(id)).collect();
         if new.is_empty() {
             return;
@@ -209,6 +216,14 @@ impl Observer {
     }
 }
 
+/// The first digits of the owner that holds a lock.
+fn client_id(lock: &LockStatus) -> Option<String> {
+    match &lock.holder {
+        Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
+        Holder::Done(_) | Holder::Free | Holder::Unknown => None,
+    }
+}
+
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.
 async fn clients(mut node: AdminConnection) -> io::Result<HashMap<String, String>> {
     node.call(&[b"CLIENT", b"LIST"], |reply| {
@@ -231,7 +246,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 }
 
 /// The first digits of an owner, enough to recognise it.
-pub(crate) fn short(owner: &str) -> &str {
+fn short(owner: &str) -> &str {
     match Owner::from_text(owner.as_bytes()) {
         Some(_) => owner.get(..ID).unwrap_or(owner),
         None => owner,
@@ -240,6 +255,12 @@ pub(crate) fn short(owner: &str) -> &str {
 
 impl fmt::Display for KeyLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}{}", self.key, self.state(), self.rest())
+        write!(f, "{}: {}", self.key, self.holding)
+    }
+}
+
+impl fmt::Display for Holding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.state(), self.rest())
     }
 }

@@ -16,8 +16,8 @@ use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
-use crate::observer::{KeyLine, Observer, short, text};
-use crate::report::{Millis, NodeLine, Readiness, complain, span};
+use crate::observer::{Holding, KeyLine, Observer, text};
+use crate::report::{Millis, NodeLine, Readiness, complain};
 
 /// One line of the output. In JSON, `event` is the name of the variant.
 #[derive(Clone, Debug, Serialize)]
@@ -34,28 +34,7 @@ pub(crate) struct NodeStatusLine {
     node: NodeLine,
     /// What this node stores for the lock.
     #[serde(skip_serializing_if = "Option::is_none")]
-    lock: Option<Stored>,
-}
-
-/// What a node stores for a lock. In JSON, `state` is the name of the variant, as in a [`KeyLine`].
-#[derive(Clone, Debug, Serialize)]
-#[serde(tag = "state", rename_all = "snake_case")]
-enum Stored {
-    /// The mark of a job that is done.
-    Done {
-        #[serde(rename = "left_ms")]
-        left: Millis,
-    },
-    Free,
-    Held {
-        owner: String,
-        /// When the key expires; `None` if it does not expire.
-        #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
-        left: Option<Millis>,
-    },
-    Unknown {
-        error: String,
-    },
+    lock: Option<Holding>,
 }
 
 /// A summary of all nodes.
@@ -187,7 +166,7 @@ fn answer(
     let stored = |name: &str| {
         let (_, status) = lock.as_ref()?;
         let (_, stored) = status.nodes.iter().find(|(node, _)| node == name)?;
-        Some(Stored::from(stored))
+        Some(holding(stored))
     };
     let node = |status: &NodeStatus| {
         StatusLine::Node(NodeStatusLine {
@@ -210,21 +189,24 @@ fn answer(
     (lines, exit)
 }
 
-impl From<&Result<StoredLock, CommandError>> for Stored {
-    fn from(stored: &Result<StoredLock, CommandError>) -> Self {
-        match stored {
-            Ok(StoredLock { owner: None, .. }) => Self::Free,
-            Ok(StoredLock {
-                owner: Some(owner),
+/// The state of a lock on one node.
+fn holding(stored: &Result<StoredLock, CommandError>) -> Holding {
+    match stored {
+        Ok(StoredLock { owner: None, .. }) => Holding::Free,
+        Ok(StoredLock {
+            owner: Some(owner),
+            left,
+        }) => match (text(owner), left.map(Millis)) {
+            (owner, Some(left)) if owner == Owner::DONE.to_string() => Holding::Done { left },
+            (owner, left) => Holding::Held {
+                owner,
+                client: None,
                 left,
-            }) => match (text(owner), left.map(Millis)) {
-                (owner, Some(left)) if owner == Owner::DONE.to_string() => Self::Done { left },
-                (owner, left) => Self::Held { owner, left },
             },
-            Err(error) => Self::Unknown {
-                error: error.to_string(),
-            },
-        }
+        },
+        Err(error) => Holding::Unknown {
+            error: Some(error.to_string()),
+        },
     }
 }
 
@@ -235,7 +217,7 @@ impl fmt::Display for StatusLine {
             Self::Node(NodeStatusLine { node, lock }) => {
                 node.fmt(f)?;
                 match lock {
-                    Some(Stored::Unknown { .. }) if node.state == Readiness::Unusable => Ok(()),
+                    Some(Holding::Unknown { .. }) if node.state == Readiness::Unusable => Ok(()),
                     Some(stored) => write!(f, "; the lock: {stored}"),
                     None => Ok(()),
                 }
@@ -245,20 +227,6 @@ impl fmt::Display for StatusLine {
                 votes_needed,
                 nodes,
             }) => write!(f, "{votes} of {nodes} nodes vote, {votes_needed} needed"),
-        }
-    }
-}
-
-impl fmt::Display for Stored {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Done { left } => write!(f, "done, again in {}", span(left.0)),
-            Self::Free => f.write_str("free"),
-            Self::Held { owner, left } => match left {
-                Some(left) => write!(f, "held by {}, {} left", short(owner), span(left.0)),
-                None => write!(f, "held by {}, without a TTL", short(owner)),
-            },
-            Self::Unknown { error } => f.write_str(error),
         }
     }
 }

@@ -65,14 +65,14 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
         let status = observer.client.inspect(&key).await.map_err(Failed::usage)?;
         let lock = observer.line(key.clone(), &status).await;
         let mut text = String::new();
-        let is_new = lock.state() != state;
+        let is_new = lock.holding.state() != state;
         if is_new {
             if is_live && !line.is_empty() {
                 // keeps the previous state as a line of its own, without the remaining time
                 text = format!("{CLEAR}{line}\n");
             }
             let now = format_rfc3339_seconds(SystemTime::now());
-            state = lock.state();
+            state = lock.holding.state();
             line = printable(&format!("{now} {state}"));
             if let Some(error) = error(&status) {
                 // a line of its own, because a terminal may be too narrow for both
@@ -82,7 +82,7 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
         if is_live {
             let columns = tcgetwinsize(&out).map_or(0, |size| size.ws_col);
             let columns = if columns == 0 { COLUMNS } else { columns };
-            let shown = format!("{line}{}", lock.rest());
+            let shown = format!("{line}{}", lock.holding.rest());
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
