@@ -7,8 +7,8 @@
 
 use core::time::Duration;
 use std::env;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -78,7 +78,7 @@ impl Cli {
                 return Err(command.error(ErrorKind::ArgumentConflict, error));
             }
             if let Some(ticket) = &run.ticket {
-                run.key = Some(OsStr::from_bytes(ticket.key()).to_owned());
+                run.key = Some(ticket.key().clone());
                 run.ttl = Ttl::new(ticket.ttl()).ok();
             }
             if run.once {
@@ -346,7 +346,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct LockArgs {
     /// The name of the lock.
     #[arg(value_parser = key())]
-    pub(crate) key: OsString,
+    pub(crate) key: Bytes,
 
     #[command(flatten)]
     pub(crate) ask: AskArgs,
@@ -357,7 +357,7 @@ pub(crate) struct LockArgs {
 pub(crate) struct StatusArgs {
     /// A lock: show who holds it on each node, and for how long. With shards, only the nodes of its shard are asked.
     #[arg(value_parser = key())]
-    pub(crate) key: Option<OsString>,
+    pub(crate) key: Option<Bytes>,
 
     #[command(flatten)]
     pub(crate) ask: AskArgs,
@@ -431,7 +431,7 @@ pub(crate) struct RunArgs {
     ///
     /// The keys may be on different shards, or in different hash slots of a cluster.
     #[arg(long = "key", value_name = "KEY", value_parser = key())]
-    pub(crate) keys: Vec<OsString>,
+    pub(crate) keys: Vec<Bytes>,
 
     /// Take over the lock that another program has detached. Give no KEY.
     ///
@@ -441,7 +441,7 @@ pub(crate) struct RunArgs {
 
     /// The name of the lock.
     #[arg(value_parser = key(), required_unless_present_any = ["keys", "ticket"])]
-    pub(crate) key: Option<OsString>,
+    pub(crate) key: Option<Bytes>,
 
     /// The command and its arguments.
     #[arg(
@@ -495,12 +495,6 @@ impl RunArgs {
     pub(crate) fn done_for(&self) -> Option<Duration> {
         let span = self.at_least.or(self.every.map(|interval| interval / 2));
         span.filter(|span| !span.is_zero())
-    }
-
-    pub(crate) fn all_keys(&self) -> Vec<Bytes> {
-        let keys = self.key.iter().chain(&self.keys);
-        keys.map(|key| Bytes::copy_from_slice(key.as_bytes()))
-            .collect()
     }
 }
 
@@ -575,12 +569,12 @@ fn up_to<const DAYS: u64>(text: &str) -> Result<Duration, String> {
     Ok(span)
 }
 
-fn key() -> impl TypedValueParser<Value = OsString> {
+fn key() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().try_map(|key| {
         if key.is_empty() {
             Err("the name of a lock must not be empty")
         } else {
-            Ok(key)
+            Ok(Bytes::from(key.into_vec()))
         }
     })
 }

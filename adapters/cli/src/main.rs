@@ -50,10 +50,10 @@ fn main() -> ExitCode {
             Action::Run(args) => run::run(&args),
             Action::List(args) => report::answer(list::list(&args), args.ask.json),
             Action::Status(StatusArgs { key, ask }) => {
-                report::answer(status::status(&ask, key.as_deref(), false), ask.json)
+                report::answer(status::status(&ask, key, false), ask.json)
             }
             Action::Unlock(LockArgs { key, ask }) => {
-                report::answer(status::status(&ask, Some(&key), true), ask.json)
+                report::answer(status::status(&ask, Some(key), true), ask.json)
             }
             Action::Watch(args) => watch::watch(&args),
         },

@@ -60,7 +60,8 @@ fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Fail
              nodes: lower --ttl, or raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"
         )));
     }
-    let keys = Keys::new(args.all_keys()).map_err(Failed::usage)?;
+    let keys = args.key.iter().chain(&args.keys).cloned();
+    let keys = Keys::new(keys).map_err(Failed::usage)?;
     let locked = match args.permits {
         Some(permits) => Keys::new(permit_keys(keys.first(), permits)).map_err(Failed::usage)?,
         None => keys.clone(),

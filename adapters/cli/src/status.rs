@@ -1,8 +1,6 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
 use core::fmt;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use quorlock_resp::Value;
@@ -51,10 +49,9 @@ pub(crate) struct QuorumLine {
 /// There are no nodes, or the configuration is not valid.
 pub(crate) fn status(
     args: &AskArgs,
-    key: Option<&OsStr>,
+    key: Option<Bytes>,
     unlock: bool,
 ) -> Result<(Vec<StatusLine>, Exit), Failed> {
-    let key = key.map(|key| Bytes::copy_from_slice(key.as_bytes()));
     let group = match &key {
         Some(key) => NodeGroup::of_key(&args.nodes, key)?,
         None => NodeGroup::of_all_keys(&args.nodes)?,

@@ -3,10 +3,8 @@
 use core::time::Duration;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
-use bytes::Bytes;
 use humantime::format_rfc3339_seconds;
 use quorlock_tokio::{CommandError, Holder, LockStatus};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -55,15 +53,15 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 }
 
 async fn look(args: &LockArgs) -> Result<(), Failed> {
-    let key = Bytes::copy_from_slice(args.key.as_bytes());
-    let group = NodeGroup::of_key(&args.ask.nodes, &key)?;
+    let group = NodeGroup::of_key(&args.ask.nodes, &args.key)?;
     let mut observer = Observer::start(&args.ask, &group).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut state, mut line) = (String::new(), String::new());
     loop {
-        let status = observer.client.inspect(&key).await.map_err(Failed::usage)?;
-        let lock = observer.line(key.clone(), &status).await;
+        let status = observer.client.inspect(&args.key).await;
+        let status = status.map_err(Failed::usage)?;
+        let lock = observer.line(args.key.clone(), &status).await;
         let mut text = String::new();
         let is_new = lock.holding.state() != state;
         if is_new {
