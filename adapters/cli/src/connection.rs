@@ -24,7 +24,6 @@ pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     session: Session<()>,
     opened: Monotonic,
-    output: BytesMut,
     /// How long the node may take to accept the connection, and to answer each command.
     patience: Duration,
 }
@@ -53,7 +52,6 @@ impl AdminConnection {
             stream,
             session: Session::new(config, DecodeLimits::DEFAULT),
             opened: Monotonic::now(),
-            output: BytesMut::new(),
             patience,
         };
         connection.session.open(connection.now());
@@ -77,7 +75,7 @@ impl AdminConnection {
         command: &[&[u8]],
         read: impl Fn(Value<'_>) -> R,
     ) -> io::Result<R> {
-        let replies = self.call_all([command], read).await?;
+        let replies = self.call_all(&[command.to_vec()], read).await?;
         let reply = replies.into_iter().next();
         reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
@@ -86,21 +84,18 @@ impl AdminConnection {
     ///
     /// # Errors
     /// See [`call`](Self::call).
-    pub(crate) async fn call_all<C: AsRef<[A]>, A: AsRef<[u8]>, R>(
+    pub(crate) async fn call_all<R>(
         &mut self,
-        commands: impl IntoIterator<Item = C>,
+        commands: &[Vec<&[u8]>],
         read: impl Fn(Value<'_>) -> R,
     ) -> io::Result<Vec<R>> {
-        let mut sent = 0;
         for command in commands {
-            let words: Vec<&[u8]> = command.as_ref().iter().map(AsRef::as_ref).collect();
             let mut encoded = BytesMut::new();
-            encode::command(&mut encoded, &words);
+            encode::command(&mut encoded, command);
             self.session.send(self.now(), (), &encoded);
-            sent += 1;
         }
         let mut replies = Vec::new();
-        while replies.len() < sent {
+        while replies.len() < commands.len() {
             self.exchange(|received| match received {
                 Received::Reply((), value, _) => replies.push(read(value)),
                 Received::ChannelEnded(_) | Received::Message(..) | Received::Ready => {}
@@ -112,18 +107,18 @@ impl AdminConnection {
 
     /// Writes all output, then reads once.
     async fn exchange(&mut self, on: impl FnMut(Received<'_, ()>)) -> io::Result<()> {
-        let now = self.now();
-        let Ok(()) = self.session.write(now, |bytes| {
-            self.output.extend_from_slice(bytes);
+        let mut output = BytesMut::new();
+        let Ok(()) = self.session.write(self.now(), |bytes| {
+            output.extend_from_slice(bytes);
             Ok::<_, Infallible>(bytes.len())
         });
-        while !self.output.is_empty() {
-            let written = poll_fn(|cx| self.stream.poll_write(cx, &self.output));
+        while !output.is_empty() {
+            let written = poll_fn(|cx| self.stream.poll_write(cx, &output));
             let written = within(self.patience, written).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.output.advance(written);
+            output.advance(written);
         }
         let mut chunk = [0; CHUNK];
         let read = async {
@@ -138,9 +133,8 @@ impl AdminConnection {
         };
         let read = within(self.patience, read).await?;
         let bytes = chunk.get(..read).unwrap_or_default();
-        let now = self.now();
         self.session
-            .receive(now, bytes, on)
+            .receive(self.now(), bytes, on)
             .map_err(io::Error::other)
     }
 

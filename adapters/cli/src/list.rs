@@ -101,7 +101,7 @@ async fn locks_of(
             }
             commands.push(vec![b"GETRANGE", key, b"0", length.as_bytes()]);
         }
-        let mut are_locks = node.call_all(commands, is_owner).await?;
+        let mut are_locks = node.call_all(&commands, is_owner).await?;
         if is_cluster {
             // drops the replies to `ASKING`
             are_locks = are_locks.into_iter().skip(1).step_by(2).collect();
