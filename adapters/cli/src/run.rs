@@ -36,10 +36,7 @@ const LAST_LINES: Duration = Duration::from_secs(2);
 pub(crate) fn run(args: &RunArgs) -> Exit {
     let console = match Console::start() {
         Ok(console) => console,
-        Err(error) => {
-            report::complain(format_args!("a thread can't be started: {error}"));
-            return Exit::SYSTEM;
-        }
+        Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
     };
     let report = Report::new(console.clone(), args.json, args.quiet);
     let exit = start(args, console, &report).unwrap_or_else(|failed| {

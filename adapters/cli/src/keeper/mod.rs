@@ -34,7 +34,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::exit::Exit;
+use crate::exit::{Exit, Failed};
 use crate::report::{self, Report, RunEvent, Unkillable};
 
 pub(crate) use link::{Assignment, FromKeeper, JobEnded, ToKeeper};
@@ -54,15 +54,9 @@ pub(crate) fn run_helper() -> Option<Exit> {
     } else {
         return None;
     };
-    Some(match ended {
-        Ok(()) => Exit::SUCCESS,
-        Err(error) => {
-            report::complain(format_args!(
-                "the process that watches the command has failed: {error}"
-            ));
-            Exit::SYSTEM
-        }
-    })
+    let what = "the process that watches the command has failed";
+    let ended = ended.map_err(|error| Failed::system(what, error));
+    Some(report::end(ended.map(|()| Exit::SUCCESS)))
 }
 
 /// The connection of `quorlock` to its keeper.
