@@ -131,17 +131,11 @@ pub(crate) struct DeadlinePoll {
 impl DeadlinePoll {
     /// # Errors
     /// The process has no file descriptor left.
-    #[cfg(target_os = "linux")]
     pub(crate) fn new() -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
-        Ok(Self { timer })
-    }
-
-    /// # Errors
-    /// This never fails.
-    #[cfg(not(target_os = "linux"))]
-    pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self {})
+        Ok(Self {
+            #[cfg(target_os = "linux")]
+            timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?,
+        })
     }
 
     /// Waits until one of `inputs` is readable or closed, or until `at`.
