@@ -7,7 +7,6 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join_all};
-use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem, Target, Timing,
 };
@@ -227,9 +226,7 @@ fn client_id(lock: &LockStatus) -> Option<String> {
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.
 async fn clients(mut node: AdminConnection) -> io::Result<HashMap<String, String>> {
     node.call(&[b"CLIENT", b"LIST"], |reply| {
-        let (Value::Bulk(list) | Value::Verbatim { text: list, .. }) = reply else {
-            return HashMap::new();
-        };
+        let list = reply.as_bytes().unwrap_or_default();
         let client = |line: &str| {
             let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
             let (name, id) = field("name=")?.rsplit_once('@')?;

@@ -101,10 +101,7 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
 
 /// Whether the reader of a pipe has closed it.
 fn is_closed(pipe: &impl AsFd) -> bool {
-    let at_once = Timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let at_once = Timespec::default();
     let mut pipe = [PollFd::new(pipe, PollFlags::empty())];
     let has_news = poll(&mut pipe, Some(&at_once)).is_ok_and(|news| news > 0);
     has_news
