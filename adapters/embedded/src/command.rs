@@ -9,11 +9,9 @@ mod keys;
 mod pubsub;
 mod server;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
 use bytes::Bytes;
 
-use crate::node::NodeData;
+use crate::node::Node;
 use crate::reply::{CommandResult, Failure, Response};
 use crate::script;
 use crate::session::{ConnectionId, Peer};
@@ -26,16 +24,12 @@ pub(crate) use pubsub::left;
 pub(crate) struct Call<'n> {
     /// `ASKING` came before this command.
     pub(crate) asking: bool,
-    pub(crate) closed: &'n mut VecDeque<ConnectionId>,
     /// A script has sent this command.
     pub(crate) in_script: bool,
+    /// Its sessions do not include that of the caller.
+    pub(crate) node: &'n mut Node,
     pub(crate) now: ServerTime,
-    /// All sessions except that of the caller.
-    pub(crate) others: &'n mut BTreeMap<ConnectionId, Box<Peer>>,
     pub(crate) session: &'n mut Peer,
-    /// Connections with messages for [`Node::poll_push`](crate::Node::poll_push).
-    pub(crate) told: &'n mut BTreeSet<ConnectionId>,
-    pub(crate) data: &'n mut NodeData,
 }
 
 impl Call<'_> {
@@ -51,20 +45,20 @@ impl Call<'_> {
             message.encode(&mut self.session.pushed, self.session.protocol);
             return;
         }
-        let Some(session) = self.others.get_mut(&to) else {
+        let Some(session) = self.node.sessions.get_mut(&to) else {
             return;
         };
         message.encode(&mut session.pushed, session.protocol);
-        self.told.insert(to);
-        if session.pushed.len() > self.data.config.limits.output {
+        self.node.told.insert(to);
+        if session.pushed.len() > self.node.config.limits.output {
             self.end(to);
         }
     }
 
     pub(crate) fn end(&mut self, other: ConnectionId) {
-        if let Some(session) = self.others.remove(&other) {
-            self.data.channels.forget(&session);
-            self.closed.push_back(other);
+        if let Some(session) = self.node.sessions.remove(&other) {
+            self.node.channels.forget(&session);
+            self.node.closed.push_back(other);
         }
     }
 }

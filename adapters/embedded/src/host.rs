@@ -39,7 +39,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn look(&self, now: ServerTime, name: &Bytes) -> Option<KeyValue> {
-        let (value, expiry) = self.data.store.peek(&Key::new(0, name), now)?;
+        let (value, expiry) = self.store.peek(&Key::new(0, name), now)?;
         Some(KeyValue {
             value: match value {
                 Data::List(_) | Data::Scores(_) => None,
@@ -55,17 +55,15 @@ impl Node {
     /// The current keys, for [`restore`](Self::restore).
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot(self.data.store.clone())
+        Snapshot(self.store.clone())
     }
 
     /// Replaces the keys of the node. After a [`restart`](Self::restart), this simulates a server that had not written its
     /// last changes to disk.
     pub fn restore(&mut self, snapshot: &Snapshot) {
-        self.data.store = snapshot.0.clone();
+        self.store = snapshot.0.clone();
     }
-}
 
-impl Node {
     /// Makes the node part of a cluster, or updates its knowledge of the cluster. If the node has lost slots, it deletes
     /// their keys, and ends the subscriptions to their channels with a message (`sunsubscribe`): see
     /// [`poll_push`](Self::poll_push).
@@ -78,7 +76,6 @@ impl Node {
     /// There is no `READONLY`, and there are no epochs or elections. `CLUSTER SLOTS` is the only command for administrators.
     pub fn set_cluster(&mut self, view: ClusterView) {
         let lost: Vec<_> = self
-            .data
             .channels
             .all()
             .filter(|channel| channel.scope == Scope::Slot)
@@ -86,30 +83,29 @@ impl Node {
             .cloned()
             .collect();
         for channel in lost {
-            for listener in self.data.channels.listeners(&channel) {
+            for listener in self.channels.listeners(&channel) {
                 if let Some(session) = self.sessions.get_mut(&listener) {
-                    self.data.channels.leave(session, &channel);
+                    self.channels.leave(session, &channel);
                     let told = left(session, &channel);
                     told.encode(&mut session.pushed, session.protocol);
                     self.told.insert(listener);
                 }
             }
         }
-        let store = &mut self.data.store;
-        store.retain(|key| view.keeps(HashSlot::of(&key.name)));
-        self.data.count_change();
-        self.data.cluster = Some(view);
+        self.store.retain(|key| view.keeps(HashSlot::of(&key.name)));
+        self.count_change();
+        self.cluster = Some(view);
     }
 
     /// What the node knows about its cluster; `None` if it belongs to none.
     #[must_use]
     pub const fn cluster(&self) -> Option<&ClusterView> {
-        self.data.cluster.as_ref()
+        self.cluster.as_ref()
     }
 
     /// The keys of a slot, in order, like `CLUSTER GETKEYSINSLOT`.
     pub fn keys_in(&self, now: ServerTime, slot: HashSlot) -> impl Iterator<Item = &Bytes> {
-        let names = self.data.store.names(0, now);
+        let names = self.store.names(0, now);
         names.filter(move |name| HashSlot::of(name) == slot)
     }
 
@@ -122,7 +118,7 @@ impl Node {
         (to, there): (&mut Self, ServerTime),
     ) -> bool {
         let key = Key::new(0, name);
-        let Some((value, expiry)) = self.data.store.peek(&key, now) else {
+        let Some((value, expiry)) = self.store.peek(&key, now) else {
             return false;
         };
         let expiry = match expiry {
@@ -133,12 +129,12 @@ impl Node {
             Expiry::Never => Expiry::Never,
         };
         let value = value.clone();
-        let moved = to.data.store.insert(&key, value, expiry, there).is_ok();
+        let moved = to.store.insert(&key, value, expiry, there).is_ok();
         if moved {
-            self.data.store.remove(&key, now);
+            self.store.remove(&key, now);
             // the replicas of both nodes get the change
-            self.data.count_change();
-            to.data.count_change();
+            self.count_change();
+            to.count_change();
         }
         moved
     }
@@ -171,20 +167,20 @@ impl Node {
     /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
-        let replicas = self.data.config.replicas;
-        self.data.replication = ReplicaProgress::lagging(replicas.into());
+        let replicas = self.config.replicas;
+        self.replication = ReplicaProgress::lagging(replicas.into());
     }
 
     /// The position of the last change. It moves only if replicas lag.
     #[must_use]
     pub fn written(&self) -> Offset {
-        self.data.replication.written()
+        self.replication.written()
     }
 
     /// Reports that a replica (counted from 0) has all changes of this incarnation up to `offset`. Ignores an unknown
     /// replica or an older position.
     pub fn handle_replica_ack(&mut self, replica: usize, offset: Offset) {
-        if let ReplicaProgress::Lagging { heard, .. } = &mut self.data.replication
+        if let ReplicaProgress::Lagging { heard, .. } = &mut self.replication
             && let Some(heard) = heard.get_mut(replica)
         {
             *heard = offset.max(*heard);
@@ -197,7 +193,7 @@ impl Node {
     #[must_use]
     pub fn poll_ready(&self, now: ServerTime) -> Option<ConnectionId> {
         let mut waits = self.waits();
-        let is_over = |wait| self.data.replication.answer(wait, now).is_some();
+        let is_over = |wait| self.replication.answer(wait, now).is_some();
         waits.find_map(|(id, wait)| is_over(wait).then_some(id))
     }
 

@@ -43,43 +43,20 @@ use crate::time::ServerTime;
 /// needs both.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
-    closed: VecDeque<ConnectionId>,
-    next_id: ConnectionId,
-    /// Boxed, because each session is taken out of the map while it is served.
-    pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
-    /// Connections with messages for [`Node::poll_push`].
-    pub(crate) told: BTreeSet<ConnectionId>,
-    pub(crate) data: NodeData,
-}
-
-/// The state that all connections of a node share.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct NodeData {
     pub(crate) channels: Channels,
+    pub(crate) closed: VecDeque<ConnectionId>,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<ClusterView>,
     pub(crate) config: ServerConfig,
+    next_id: ConnectionId,
     pub(crate) replication: ReplicaProgress,
     pub(crate) scripts: Loaded,
+    /// Boxed, because each session is taken out of the map while it is served.
+    pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
     pub(crate) started: ServerTime,
     pub(crate) store: Store,
-}
-
-impl NodeData {
-    /// Counts what a command or the host has just changed, so that replicas get it.
-    pub(crate) fn count_change(&mut self) {
-        if self.store.take_changed() {
-            self.replication.write();
-        }
-    }
-
-    /// The mode in the replies to `HELLO` and `INFO`.
-    pub(crate) const fn mode(&self) -> &'static str {
-        match self.cluster {
-            Some(_) => "cluster",
-            None => "standalone",
-        }
-    }
+    /// Connections with messages for [`Node::poll_push`].
+    pub(crate) told: BTreeSet<ConnectionId>,
 }
 
 /// Whether a node keeps its keys when it restarts.
@@ -120,19 +97,17 @@ impl Node {
     #[must_use]
     pub fn new(config: ServerConfig, now: ServerTime) -> Self {
         Self {
+            channels: Channels::default(),
             closed: VecDeque::new(),
+            cluster: None,
             next_id: ConnectionId::FIRST,
+            replication: ReplicaProgress::InSync(config.replicas),
+            scripts: Loaded::new(),
             sessions: BTreeMap::new(),
+            started: now,
+            store: Store::new(config.limits),
             told: BTreeSet::new(),
-            data: NodeData {
-                channels: Channels::default(),
-                replication: ReplicaProgress::InSync(config.replicas),
-                cluster: None,
-                scripts: Loaded::new(),
-                started: now,
-                store: Store::new(config.limits),
-                config,
-            },
+            config,
         }
     }
 
@@ -145,14 +120,14 @@ impl Node {
     pub fn restart(&mut self, now: ServerTime, keys: StoredKeys) {
         let config = ServerConfig {
             first_incarnation: false,
-            run_id: self.data.config.run_id.next(),
-            ..self.data.config.clone()
+            run_id: self.config.run_id.next(),
+            ..self.config.clone()
         };
         let earlier = core::mem::replace(self, Self::new(config, now));
-        self.data.replication = earlier.data.replication.restarted();
-        self.data.cluster = earlier.data.cluster;
+        self.replication = earlier.replication.restarted();
+        self.cluster = earlier.cluster;
         if keys == StoredKeys::Kept {
-            self.data.store = earlier.data.store;
+            self.store = earlier.store;
         }
     }
 
@@ -161,13 +136,13 @@ impl Node {
     /// # Errors
     /// There are already [`ServerLimits::connections`](crate::ServerLimits::connections) connections.
     pub fn connect(&mut self) -> Result<ConnectionId, TooManyConnections> {
-        let limit = self.data.config.limits.connections;
+        let limit = self.config.limits.connections;
         if self.sessions.len() >= limit {
             return Err(TooManyConnections(limit));
         }
         let id = self.next_id;
         self.next_id = id.next();
-        let session = Peer::new(id, self.data.config.password.is_none());
+        let session = Peer::new(id, self.config.password.is_none());
         self.sessions.insert(id, Box::new(session));
         Ok(id)
     }
@@ -175,7 +150,7 @@ impl Node {
     /// Removes a connection that the client has closed. Does nothing if the node does not know it.
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(session) = self.sessions.remove(&connection) {
-            self.data.channels.forget(&session);
+            self.channels.forget(&session);
         }
     }
 
@@ -198,7 +173,7 @@ impl Node {
         let progress = self.serve(now, &mut session, input, output);
         if session.closing {
             input.clear();
-            self.data.channels.forget(&session);
+            self.channels.forget(&session);
             self.closed.push_back(connection);
         } else {
             self.sessions.insert(connection, session);
@@ -232,6 +207,21 @@ impl Node {
         self.sessions.contains_key(&connection)
     }
 
+    /// Counts what a command or the host has just changed, so that replicas get it.
+    pub(crate) fn count_change(&mut self) {
+        if self.store.take_changed() {
+            self.replication.write();
+        }
+    }
+
+    /// The mode in the replies to `HELLO` and `INFO`.
+    pub(crate) const fn mode(&self) -> &'static str {
+        match self.cluster {
+            Some(_) => "cluster",
+            None => "standalone",
+        }
+    }
+
     /// The connections that wait for replicas.
     pub(crate) fn waits(&self) -> impl Iterator<Item = (ConnectionId, PendingWait)> {
         let sessions = self.sessions.iter();
@@ -245,7 +235,7 @@ impl Node {
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Progress {
-        let limits = self.data.config.limits;
+        let limits = self.config.limits;
         // messages from other connections come before the next reply
         take_pushed(session, output);
         while !session.closing {
@@ -253,7 +243,7 @@ impl Node {
                 return Progress::Full;
             }
             if let Some(wait) = session.waiting {
-                let Some(heard) = self.data.replication.answer(wait, now) else {
+                let Some(heard) = self.replication.answer(wait, now) else {
                     return Progress::Waiting;
                 };
                 session.waiting = None;
@@ -265,13 +255,10 @@ impl Node {
                 Ok(Some(request)) => {
                     let mut call = Call {
                         asking: core::mem::take(&mut session.asking),
-                        closed: &mut self.closed,
                         in_script: false,
+                        node: self,
                         now,
-                        others: &mut self.sessions,
                         session,
-                        told: &mut self.told,
-                        data: &mut self.data,
                     };
                     command::execute(&mut call, &request)
                 }
@@ -280,8 +267,8 @@ impl Node {
                     Err(failure)
                 }
             };
-            self.data.count_change();
-            session.seen = self.data.replication.written();
+            self.count_change();
+            session.seen = self.replication.written();
             match outcome {
                 Ok(answer) => answer.encode(output, session.protocol),
                 Err(failure) => encode::error(output, failure.text()),

@@ -42,7 +42,7 @@ pub(crate) fn eval(
 ) -> CommandResult {
     let (keys, arguments) = split(keys, rest)?;
     let (script, function) = compile(text)?;
-    call.data.scripts.insert(script.sha);
+    call.node.scripts.insert(script.sha);
     function(&mut Run::new(call, keys, arguments))
 }
 
@@ -82,14 +82,14 @@ pub(crate) fn flush(call: &mut Call<'_>, mode: &[Bytes]) -> CommandResult {
             "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
         ));
     }
-    call.data.scripts.clear();
+    call.node.scripts.clear();
     Ok(Response::OK)
 }
 
 /// `SCRIPT LOAD text`: answers with the digest.
 pub(crate) fn load(call: &mut Call<'_>, text: &Bytes) -> CommandResult {
     let (script, _) = compile(text)?;
-    call.data.scripts.insert(script.sha);
+    call.node.scripts.insert(script.sha);
     Ok(script.sha.into())
 }
 
@@ -125,7 +125,7 @@ fn compile(text: &[u8]) -> Result<&'static Program, Failure> {
 
 fn find(call: &Call<'_>, sha: &[u8]) -> Option<&'static Program> {
     PROGRAMS.iter().find(|(script, _)| {
-        script.sha.as_bytes().eq_ignore_ascii_case(sha) && call.data.scripts.contains(script.sha)
+        script.sha.as_bytes().eq_ignore_ascii_case(sha) && call.node.scripts.contains(script.sha)
     })
 }
 

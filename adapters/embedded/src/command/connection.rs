@@ -18,7 +18,7 @@ const USER: &[u8] = b"default";
 /// `AUTH [user] password`.
 pub(super) fn auth(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
     match words {
-        [_] if call.data.config.password.is_none() => Err(Failure::fixed(
+        [_] if call.node.config.password.is_none() => Err(Failure::fixed(
             "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",
         )),
@@ -31,7 +31,7 @@ pub(super) fn auth(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
 
 /// If the node has no password, it accepts any. A failed attempt changes nothing.
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
-    let right = match &call.data.config.password {
+    let right = match &call.node.config.password {
         Some(expected) => constant_time_eq(expected, password),
         None => true,
     };
@@ -110,7 +110,7 @@ fn greeting(call: &Call<'_>) -> Response {
         ("version".into(), REDIS_VERSION.into()),
         ("proto".into(), Response::Integer(version)),
         ("id".into(), Response::Integer(call.session.id.as_i64())),
-        ("mode".into(), call.data.mode().into()),
+        ("mode".into(), call.node.mode().into()),
         ("role".into(), "master".into()),
         ("modules".into(), Response::Array(Vec::new())),
     ])
@@ -135,7 +135,7 @@ pub(super) fn select(call: &mut Call<'_>, index: &Bytes) -> CommandResult {
     let index = i32::try_from(index).map_err(|_| {
         Failure::fixed("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;
-    if index != 0 && call.data.cluster.is_some() {
+    if index != 0 && call.node.cluster.is_some() {
         return Err(Failure::CLUSTER_DATABASE);
     }
     let database = u8::try_from(index).ok().filter(|&index| index < DATABASES);
@@ -194,7 +194,7 @@ pub(super) fn kill(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
         return Err(Failure::SYNTAX);
     }
     let is_victim = |id: &ConnectionId| victim.is_none_or(|victim| victim == *id);
-    let others = call.others.keys().copied().filter(is_victim);
+    let others = call.node.sessions.keys().copied().filter(is_victim);
     let others: Vec<ConnectionId> = others.collect();
     for other in &others {
         call.end(*other);

@@ -14,7 +14,7 @@ use crate::time::ServerTime;
 pub(super) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
     let found = names.iter().filter(|name| {
         let key = call.key(name);
-        call.data.store.remove(&key, call.now)
+        call.node.store.remove(&key, call.now)
     });
     Ok(found.count().into())
 }
@@ -23,21 +23,21 @@ pub(super) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
 pub(super) fn exists(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
     let found = names.iter().filter(|name| {
         let key = call.key(name);
-        call.data.store.value(&key, call.now).is_some()
+        call.node.store.value(&key, call.now).is_some()
     });
     Ok(found.count().into())
 }
 
 pub(super) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
-    let value = call.data.store.value(&key, call.now);
+    let value = call.node.store.value(&key, call.now);
     Ok(Response::Simple(value.map_or("none", Data::type_name)))
 }
 
 /// `KEYS pattern`, in alphabetical order.
 pub(super) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
     let all = pattern.as_ref() == b"*";
-    let names = call.data.store.names(call.session.database, call.now);
+    let names = call.node.store.names(call.session.database, call.now);
     let names = names.filter(|name| all || glob::fits(pattern, name));
     Ok(Response::Array(
         names.cloned().map(Response::Bulk).collect(),
@@ -46,12 +46,8 @@ pub(super) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
 
 /// `DBSIZE`, without expired keys. A real server counts them until it removes them.
 pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
-    Ok(call
-        .data
-        .store
-        .names(call.session.database, call.now)
-        .count()
-        .into())
+    let names = call.node.store.names(call.session.database, call.now);
+    Ok(names.count().into())
 }
 
 /// `FLUSHDB [SYNC|ASYNC]`.
@@ -68,13 +64,13 @@ fn flush(call: &mut Call<'_>, mode: &[Bytes], database: Option<u8>) -> CommandRe
     if !is_flush_mode(mode) {
         return Err(Failure::SYNTAX);
     }
-    call.data.store.clear(database);
+    call.node.store.clear(database);
     Ok(Response::OK)
 }
 
 pub(super) fn get(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
-    match call.data.store.value(&key, call.now) {
+    match call.node.store.value(&key, call.now) {
         None => Ok(Response::Null),
         Some(Data::List(_) | Data::Scores(_)) => Err(Failure::WRONG_TYPE),
         Some(Data::String(value)) => Ok(Response::Bulk(value.clone())),
@@ -96,13 +92,13 @@ pub(super) fn set(
     let previous = options.get.then(|| get(call, name)).transpose()?;
 
     let key = call.key(name);
-    let current = call.data.store.expiry(&key, call.now);
+    let current = call.node.store.expiry(&key, call.now);
     let wanted = options.exists.is_none_or(|it| it == current.is_some());
     if wanted {
         let kept = current.filter(|_| options.keep);
         let expiry = expiry.or(kept).unwrap_or(Expiry::Never);
         let value = Data::String(value.clone());
-        call.data.store.insert(&key, value, expiry, call.now)?;
+        call.node.store.insert(&key, value, expiry, call.now)?;
     }
     Ok(previous.unwrap_or(if wanted { Response::OK } else { Response::Null }))
 }
@@ -169,7 +165,7 @@ pub(super) fn ttl(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
 
 fn left(call: &mut Call<'_>, name: &Bytes) -> i64 {
     let key = call.key(name);
-    match call.data.store.expiry(&key, call.now) {
+    match call.node.store.expiry(&key, call.now) {
         None => -2,
         Some(Expiry::Never) => -1,
         Some(Expiry::At(deadline)) => deadline.saturating_sub(call.now.as_millis()),
@@ -178,10 +174,10 @@ fn left(call: &mut Call<'_>, name: &Bytes) -> i64 {
 
 pub(super) fn persist(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     let key = call.key(name);
-    let Some(Expiry::At(_)) = call.data.store.expiry(&key, call.now) else {
+    let Some(Expiry::At(_)) = call.node.store.expiry(&key, call.now) else {
         return Ok(false.into());
     };
-    call.data.store.set_expiry(&key, Expiry::Never);
+    call.node.store.set_expiry(&key, Expiry::Never);
     Ok(true.into())
 }
 
@@ -199,16 +195,16 @@ pub(super) fn pexpire(
         .checked_add(millis)
         .ok_or_else(|| Failure::expire_time("pexpire"))?;
     let key = call.key(name);
-    let Some(current) = call.data.store.expiry(&key, call.now) else {
+    let Some(current) = call.node.store.expiry(&key, call.now) else {
         return Ok(false.into());
     };
     if !allows(current, deadline) {
         return Ok(false.into());
     }
     if deadline <= now {
-        call.data.store.remove(&key, call.now);
+        call.node.store.remove(&key, call.now);
     } else {
-        call.data.store.set_expiry(&key, Expiry::At(deadline));
+        call.node.store.set_expiry(&key, Expiry::At(deadline));
     }
     Ok(true.into())
 }
@@ -254,7 +250,7 @@ pub(super) fn rpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> Co
 
 fn push(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes], end: ListEnd) -> CommandResult {
     let key = call.key(name);
-    Ok(call.data.store.push(&key, elements, end, call.now)?.into())
+    Ok(call.node.store.push(&key, elements, end, call.now)?.into())
 }
 
 /// `LRANGE key start stop`. Both ends are included. Negative numbers count from the end of the list.
@@ -267,7 +263,7 @@ pub(super) fn lrange(
     let start = integer(start).ok_or(Failure::NOT_AN_INTEGER)?;
     let stop = integer(stop).ok_or(Failure::NOT_AN_INTEGER)?;
     let key = call.key(name);
-    let list = match call.data.store.value(&key, call.now) {
+    let list = match call.node.store.value(&key, call.now) {
         None => return Ok(Response::Array(Vec::new())),
         Some(Data::Scores(_) | Data::String(_)) => return Err(Failure::WRONG_TYPE),
         Some(Data::List(list)) => list,
@@ -322,7 +318,7 @@ pub(super) fn zadd(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> Comman
         };
         if changes {
             let key = call.key(name);
-            call.data.store.set_score(&key, member, score, call.now)?;
+            call.node.store.set_score(&key, member, score, call.now)?;
             counted += i64::from(before.is_none() || counts_changes);
         }
     }
@@ -335,7 +331,7 @@ pub(super) fn zscore(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Comma
 
 fn score_of(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Result<Option<i64>, Failure> {
     let key = call.key(name);
-    match call.data.store.value(&key, call.now) {
+    match call.node.store.value(&key, call.now) {
         None => Ok(None),
         Some(Data::Scores(scores)) => Ok(scores.get(member).copied()),
         Some(Data::List(_) | Data::String(_)) => Err(Failure::WRONG_TYPE),

@@ -63,12 +63,12 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
     let channels = channels.iter().cloned().map(|name| Channel { scope, name });
     let known = &call.session.channels;
     let new: BTreeSet<_> = channels.clone().filter(|it| !known.contains(it)).collect();
-    if known.len() + new.len() > call.data.config.limits.channels {
+    if known.len() + new.len() > call.node.config.limits.channels {
         return Err(Failure::fixed("ERR max number of channels reached"));
     }
     let mut answers = Vec::new();
     for channel in channels {
-        call.data.channels.join(call.session, &channel);
+        call.node.channels.join(call.session, &channel);
         let name = Some(channel.name);
         answers.push(confirmation(call.session, "subscribe", scope, name));
     }
@@ -89,7 +89,7 @@ fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult
             scope,
             name: channel,
         };
-        call.data.channels.leave(call.session, &channel);
+        call.node.channels.leave(call.session, &channel);
         answers.push(confirmed(call.session, Some(channel.name)));
     }
     if answers.is_empty() {
@@ -106,7 +106,7 @@ fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> 
         scope,
         name: channel.clone(),
     };
-    let listeners = call.data.channels.listeners(&channel);
+    let listeners = call.node.channels.listeners(&channel);
     for listener in &listeners {
         call.push(*listener, &told);
     }

@@ -42,18 +42,18 @@ pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> CommandResult {
 
 fn server(call: &Call<'_>) -> String {
     // negative if the clock has stepped back since the start, as in Redis
-    let uptime = call.now.as_secs() - call.data.started.as_secs();
+    let uptime = call.now.as_secs() - call.node.started.as_secs();
     section(
         "Server",
         &[
             ("redis_version", &REDIS_VERSION),
-            ("redis_mode", &call.data.mode()),
+            ("redis_mode", &call.node.mode()),
             ("quorlock_embedded_version", &env!("CARGO_PKG_VERSION")),
             (
                 "quorlock_first_incarnation",
-                &u8::from(call.data.config.first_incarnation),
+                &u8::from(call.node.config.first_incarnation),
             ),
-            ("run_id", &call.data.config.run_id),
+            ("run_id", &call.node.config.run_id),
             ("server_time_usec", &call.now.as_micros()),
             ("uptime_in_seconds", &uptime),
         ],
@@ -64,8 +64,8 @@ fn clients(call: &Call<'_>) -> String {
     section(
         "Clients",
         &[
-            ("connected_clients", &(call.others.len() + 1)),
-            ("maxclients", &call.data.config.limits.connections),
+            ("connected_clients", &(call.node.sessions.len() + 1)),
+            ("maxclients", &call.node.config.limits.connections),
         ],
     )
 }
@@ -74,8 +74,8 @@ fn memory(call: &Call<'_>) -> String {
     section(
         "Memory",
         &[
-            ("used_memory", &call.data.store.used()),
-            ("maxmemory", &call.data.config.limits.memory),
+            ("used_memory", &call.node.store.used()),
+            ("maxmemory", &call.node.config.limits.memory),
             ("maxmemory_policy", &"noeviction"),
         ],
     )
@@ -102,7 +102,7 @@ pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
 
 /// `ASKING`: the node serves the next command even if the slot is still moving here.
 pub(super) fn asking(call: &mut Call<'_>) -> CommandResult {
-    if call.data.cluster.is_none() {
+    if call.node.cluster.is_none() {
         return Err(Failure::NO_CLUSTER);
     }
     call.session.asking = true;
@@ -112,7 +112,7 @@ pub(super) fn asking(call: &mut Call<'_>) -> CommandResult {
 /// `CLUSTER SLOTS`: for each range of slots, the host and port of its primary. Servers also send the ids of nodes and their
 /// replicas, which do not exist here.
 pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
-    let view = call.data.cluster.as_ref().ok_or(Failure::NO_CLUSTER)?;
+    let view = call.node.cluster.as_ref().ok_or(Failure::NO_CLUSTER)?;
     let number = |number: u16| Response::Integer(number.into());
     let address = |Endpoint { host, port }: &Endpoint| {
         let host = Bytes::copy_from_slice(host.as_bytes());
@@ -131,11 +131,11 @@ pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
 /// # Errors
 /// The slot belongs to another node, or is moving.
 pub(super) fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure> {
-    let Some(view) = &call.data.cluster else {
+    let Some(view) = &call.node.cluster else {
         return Ok(());
     };
     let exists = |name: &Bytes| {
-        let store = &call.data.store;
+        let store = &call.node.store;
         store.peek(&Key::new(0, name), call.now).is_some()
     };
     let admitted = view.admit(subject(name, arguments), call.asking, exists);
@@ -175,7 +175,7 @@ pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> Co
         offset: call.session.seen,
         until: (timeout > 0).then(|| call.now.after(Duration::from_millis(timeout))),
     };
-    if let Some(heard) = call.data.replication.answer(wait, call.now) {
+    if let Some(heard) = call.node.replication.answer(wait, call.now) {
         return Ok(heard.into());
     }
     call.session.waiting = Some(wait);
