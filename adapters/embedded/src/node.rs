@@ -100,7 +100,7 @@ impl Node {
             channels: Channels::default(),
             closed: VecDeque::new(),
             cluster: None,
-            next_id: ConnectionId::FIRST,
+            next_id: ConnectionId(1),
             replication: ReplicaProgress::InSync(config.replicas),
             scripts: Loaded::new(),
             sessions: BTreeMap::new(),
@@ -141,7 +141,7 @@ impl Node {
             return Err(TooManyConnections(limit));
         }
         let id = self.next_id;
-        self.next_id = id.next();
+        self.next_id = ConnectionId(id.0.saturating_add(1));
         let session = Peer::new(id, self.config.password.is_none());
         self.sessions.insert(id, Box::new(session));
         Ok(id)
@@ -249,7 +249,10 @@ impl Node {
                 session.waiting = None;
                 Response::from(heard).encode(output, session.protocol);
             }
-            let bounds = Bounds::new(limits, session.authenticated);
+            let bounds = Bounds {
+                limits,
+                authenticated: session.authenticated,
+            };
             let outcome = match session.parser.next(input, bounds) {
                 Ok(None) => break,
                 Ok(Some(request)) => {

@@ -24,17 +24,8 @@ pub(crate) struct Parser {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    limits: ServerLimits,
-    authenticated: bool,
-}
-
-impl Bounds {
-    pub(crate) fn new(limits: ServerLimits, authenticated: bool) -> Self {
-        Self {
-            limits,
-            authenticated,
-        }
-    }
+    pub(crate) limits: ServerLimits,
+    pub(crate) authenticated: bool,
 }
 
 /// The end of a line or an argument.

@@ -16,25 +16,7 @@ use crate::request::Parser;
 ///
 /// It is also the client id in `HELLO`, `CLIENT ID` and `CLIENT KILL ID`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnectionId(i64);
-
-impl ConnectionId {
-    pub(crate) const FIRST: Self = Self(1);
-
-    pub(crate) fn next(self) -> Self {
-        Self(self.0.saturating_add(1))
-    }
-
-    /// The id as a number in a reply.
-    pub(crate) fn as_i64(self) -> i64 {
-        self.0
-    }
-
-    /// The id from a number in a request.
-    pub(crate) fn from_i64(id: i64) -> Self {
-        Self(id)
-    }
-}
+pub struct ConnectionId(pub(crate) i64);
 
 impl fmt::Display for ConnectionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

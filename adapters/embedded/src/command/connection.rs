@@ -109,7 +109,7 @@ fn greeting(call: &Call<'_>) -> Response {
         ("server".into(), "redis".into()),
         ("version".into(), REDIS_VERSION.into()),
         ("proto".into(), Response::Integer(version)),
-        ("id".into(), Response::Integer(call.session.id.as_i64())),
+        ("id".into(), Response::Integer(call.session.id.0)),
         ("mode".into(), call.node.mode().into()),
         ("role".into(), "master".into()),
         ("modules".into(), Response::Array(Vec::new())),
@@ -159,7 +159,7 @@ pub(super) fn getname(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
-    Ok(Response::Integer(call.session.id.as_i64()))
+    Ok(Response::Integer(call.session.id.0))
 }
 
 pub(super) fn setname(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
@@ -183,7 +183,7 @@ pub(super) fn kill(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
             b"id" => {
                 let id = integer(value).filter(|&id| id > 0);
                 let id = id.ok_or(Failure::fixed("ERR client-id should be greater than 0"))?;
-                victim = Some(ConnectionId::from_i64(id));
+                victim = Some(ConnectionId(id));
             }
             b"skipme" if value.eq_ignore_ascii_case(b"yes") => spares_caller = true,
             b"skipme" if value.eq_ignore_ascii_case(b"no") => spares_caller = false,
