@@ -1,6 +1,5 @@
 //! The keys of all databases, with their values and expiry times.
 
-use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -233,24 +232,15 @@ impl Store {
 
     /// Changes when a key expires. Does nothing if the key does not exist.
     pub(crate) fn set_expiry(&mut self, key: &Key, expiry: Expiry) {
-        let Some((key, entry)) = self.entries.remove_entry(key) else {
-            return;
-        };
-        if let Expiry::At(old) = entry.expiry {
-            self.deadlines.remove(&(old, key.clone()));
+        if let Some(entry) = self.take(key) {
+            self.put(key, entry.value, expiry);
         }
-        if let Expiry::At(deadline) = expiry {
-            self.deadlines.insert((deadline, key.clone()));
-        }
-        self.entries.insert(key, Entry { expiry, ..entry });
-        self.changed = true;
     }
 
     /// Removes a key. Returns false if it did not exist or had expired.
     pub(crate) fn remove(&mut self, key: &Key, now: ServerTime) -> bool {
-        let alive = self.live(key, now).is_some();
-        self.take(key);
-        alive
+        self.take(key)
+            .is_some_and(|entry| !entry.expiry.is_past(now))
     }
 
     /// Removes all keys of one database, or of all databases.
@@ -268,7 +258,9 @@ impl Store {
 
     /// The names of all keys of a database that have not expired, in order.
     pub(crate) fn names(&self, database: u8, now: ServerTime) -> impl Iterator<Item = &Bytes> {
-        self.database(database)
+        self.entries
+            .range(Key::new(database, &Bytes::new())..)
+            .take_while(move |(key, _)| key.database == database)
             .filter(move |(_, entry)| !entry.expiry.is_past(now))
             .map(|(key, _)| &key.name)
     }
@@ -303,10 +295,9 @@ impl Store {
     }
 
     fn purge(&mut self, now: ServerTime) {
-        while let Some((deadline, key)) = self.deadlines.first().cloned() {
-            if !Expiry::At(deadline).is_past(now) {
-                break;
-            }
+        while let Some((deadline, key)) = self.deadlines.first().cloned()
+            && Expiry::At(deadline).is_past(now)
+        {
             self.take(&key);
         }
     }
@@ -314,10 +305,7 @@ impl Store {
     /// Stores an entry. It copies the bytes: an argument is a slice of a larger buffer, which would stay in memory.
     fn put(&mut self, key: &Key, value: Data, expiry: Expiry) {
         self.take(key);
-        let key = Key {
-            database: key.database,
-            name: Bytes::copy_from_slice(&key.name),
-        };
+        let key = Key::new(key.database, &Bytes::copy_from_slice(&key.name));
         let value = match value {
             Data::String(bytes) => Data::String(Bytes::copy_from_slice(&bytes)),
             Data::List(_) | Data::Scores(_) => value,
@@ -330,25 +318,14 @@ impl Store {
         self.changed = true;
     }
 
-    fn take(&mut self, key: &Key) {
-        let Some((key, entry)) = self.entries.remove_entry(key) else {
-            return;
-        };
+    fn take(&mut self, key: &Key) -> Option<Entry> {
+        let (key, entry) = self.entries.remove_entry(key)?;
         self.changed = true;
         self.used = self.used.saturating_sub(cost(&key) + entry.value.size());
         if let Expiry::At(deadline) = entry.expiry {
             self.deadlines.remove(&(deadline, key));
         }
-    }
-
-    fn database(&self, database: u8) -> impl Iterator<Item = (&Key, &Entry)> {
-        let first = Key {
-            database,
-            name: Bytes::new(),
-        };
-        self.entries
-            .range((Bound::Included(first), Bound::Unbounded))
-            .take_while(move |(key, _)| key.database == database)
+        Some(entry)
     }
 }
 
