@@ -15,14 +15,9 @@ use crate::request::integer;
 use crate::script;
 use crate::store::Key;
 
-/// Writes one section of `INFO`.
-type Section = fn(&Call<'_>) -> String;
-
-/// The sections that a lock client reads. It needs the run id, the uptime, and whether the server may evict a lock.
-const SECTIONS: [(&str, Section); 3] =
-    [("server", server), ("clients", clients), ("memory", memory)];
-
 /// `INFO [section ..]`. An unknown section is empty.
+///
+/// It has the sections that a lock client reads. The client needs the run id, the uptime, and whether the server may evict a lock.
 pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> CommandResult {
     let chosen = |name: &str| {
         wanted.is_empty()
@@ -32,56 +27,41 @@ pub(super) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> CommandResult {
                     .any(|name| section.eq_ignore_ascii_case(name.as_bytes()))
             })
     };
-    let texts: Vec<String> = SECTIONS
+    let node = &*call.node;
+    // negative if the clock has stepped back since the start, as in Redis
+    let uptime = call.now.as_secs() - node.started.as_secs();
+    let is_first = u8::from(node.config.first_incarnation);
+    let server: &[Field<'_>] = &[
+        ("redis_version", &REDIS_VERSION),
+        ("redis_mode", &node.mode()),
+        ("quorlock_embedded_version", &env!("CARGO_PKG_VERSION")),
+        ("quorlock_first_incarnation", &is_first),
+        ("run_id", &node.config.run_id),
+        ("server_time_usec", &call.now.as_micros()),
+        ("uptime_in_seconds", &uptime),
+    ];
+    let clients: &[Field<'_>] = &[
+        ("connected_clients", &(node.sessions.len() + 1)),
+        ("maxclients", &node.config.limits.connections),
+    ];
+    let memory: &[Field<'_>] = &[
+        ("used_memory", &node.store.used()),
+        ("maxmemory", &node.config.limits.memory),
+        ("maxmemory_policy", &"noeviction"),
+    ];
+    let sections = [("Server", server), ("Clients", clients), ("Memory", memory)];
+    let texts: Vec<String> = sections
         .iter()
-        .filter(|(name, _)| chosen(name))
-        .map(|(_, section)| section(call))
+        .filter(|(title, _)| chosen(title))
+        .map(|(title, fields)| section(title, fields))
         .collect();
     Ok(Response::Text(texts.join("\r\n").into()))
 }
 
-fn server(call: &Call<'_>) -> String {
-    // negative if the clock has stepped back since the start, as in Redis
-    let uptime = call.now.as_secs() - call.node.started.as_secs();
-    section(
-        "Server",
-        &[
-            ("redis_version", &REDIS_VERSION),
-            ("redis_mode", &call.node.mode()),
-            ("quorlock_embedded_version", &env!("CARGO_PKG_VERSION")),
-            (
-                "quorlock_first_incarnation",
-                &u8::from(call.node.config.first_incarnation),
-            ),
-            ("run_id", &call.node.config.run_id),
-            ("server_time_usec", &call.now.as_micros()),
-            ("uptime_in_seconds", &uptime),
-        ],
-    )
-}
+/// A line of `INFO`: a name and its value.
+type Field<'a> = (&'static str, &'a dyn Display);
 
-fn clients(call: &Call<'_>) -> String {
-    section(
-        "Clients",
-        &[
-            ("connected_clients", &(call.node.sessions.len() + 1)),
-            ("maxclients", &call.node.config.limits.connections),
-        ],
-    )
-}
-
-fn memory(call: &Call<'_>) -> String {
-    section(
-        "Memory",
-        &[
-            ("used_memory", &call.node.store.used()),
-            ("maxmemory", &call.node.config.limits.memory),
-            ("maxmemory_policy", &"noeviction"),
-        ],
-    )
-}
-
-fn section(title: &str, fields: &[(&str, &dyn Display)]) -> String {
+fn section(title: &str, fields: &[Field<'_>]) -> String {
     let mut text = format!("# {title}\r\n");
     for (name, value) in fields {
         // writing to a String can't fail
