@@ -84,14 +84,10 @@ impl ClusterView {
 
     /// A failover: `new` takes over all slots of `old`, including those that are moving to it.
     pub fn replace(&mut self, old: &Endpoint, new: &Endpoint) {
-        for owner in self.owners.values_mut().flatten() {
-            if owner == old {
-                *owner = new.clone();
-            }
-        }
-        for to in self.leaving.values_mut() {
-            if to == old {
-                *to = new.clone();
+        let owners = self.owners.values_mut().flatten();
+        for node in owners.chain(self.leaving.values_mut()) {
+            if node == old {
+                *node = new.clone();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The configuration of a node: limits, password and identity.
 
 use core::fmt;
-use core::hash::{BuildHasher, Hasher};
+use core::hash::BuildHasher;
 use std::hash::RandomState;
 
 use bytes::Bytes;
@@ -117,7 +117,7 @@ impl Incarnation {
     /// standard library.
     #[must_use]
     pub fn random() -> Self {
-        Self::from_seed(RandomState::new().build_hasher().finish())
+        Self::from_seed(RandomState::new().hash_one(()))
     }
 }
 

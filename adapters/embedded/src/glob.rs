@@ -6,12 +6,10 @@
 /// pattern matches an empty text, a class without its `]` ends with the pattern, and the ends of a range may be in either
 /// order. This takes at most `pattern × text` steps. A recursive matcher could take exponentially many (CVE-2022-36021 in
 /// Redis).
-pub(crate) fn fits(pattern: &[u8], text: &[u8]) -> bool {
+pub(crate) fn fits(mut pattern: &[u8], mut text: &[u8]) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    let mut pattern = pattern;
-    let mut text = text;
     // where to try again if the text after the last star does not match: one byte further
     let mut retry: Option<(&[u8], &[u8])> = None;
     while let Some((&byte, later)) = text.split_first() {
@@ -50,8 +48,7 @@ fn fits_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
 }
 
 /// Whether a class contains `byte`, and the pattern after the class. `class` begins after the `[`.
-fn in_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
-    let mut class = class;
+fn in_class(mut class: &[u8], byte: u8) -> (bool, &[u8]) {
     let mut found = false;
     loop {
         class = match class {

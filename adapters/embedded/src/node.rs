@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use quorlock_resp::encode;
 
 use crate::channels::Channels;
@@ -237,7 +237,7 @@ impl Node {
     ) -> Progress {
         let limits = self.config.limits;
         // messages from other connections come before the next reply
-        take_pushed(session, output);
+        output.put(&mut session.pushed);
         while !session.closing {
             if output.len() >= limits.output {
                 return Progress::Full;
@@ -277,13 +277,8 @@ impl Node {
                 Err(failure) => encode::error(output, failure.text()),
             }
             // messages that the command has sent to its own connection
-            take_pushed(session, output);
+            output.put(&mut session.pushed);
         }
         Progress::Idle
     }
-}
-
-fn take_pushed(session: &mut Peer, output: &mut BytesMut) {
-    output.extend_from_slice(&session.pushed);
-    session.pushed.clear();
 }

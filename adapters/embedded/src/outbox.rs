@@ -103,11 +103,9 @@ impl Outbox {
     /// The second thread: writes until the connection ends.
     fn carry(&self) {
         loop {
-            let mut pending = lock(&self.pending);
-            while pending.bytes.is_empty() && !pending.ended {
-                let woken = self.news.wait(pending);
-                pending = woken.unwrap_or_else(PoisonError::into_inner);
-            }
+            let is_idle = |pending: &mut Unwritten| pending.bytes.is_empty() && !pending.ended;
+            let woken = self.news.wait_while(lock(&self.pending), is_idle);
+            let pending = woken.unwrap_or_else(PoisonError::into_inner);
             if pending.ended {
                 return;
             }

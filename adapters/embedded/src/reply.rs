@@ -211,12 +211,8 @@ const QUOTED: usize = 128;
 
 /// `text` up to its first NUL, but at most `room` bytes.
 pub(crate) fn quote(text: &[u8], room: usize) -> &[u8] {
-    let end = text
-        .iter()
-        .position(|&byte| byte == 0)
-        .unwrap_or(text.len())
-        .min(room);
-    text.get(..end).unwrap_or(text)
+    let before_nul = text.split(|&byte| byte == 0).next().unwrap_or(text);
+    before_nul.get(..room).unwrap_or(before_nul)
 }
 
 #[cfg(test)]

@@ -37,10 +37,8 @@ impl ServerTime {
     /// The current time of the machine's clock, but not before 1970.
     #[must_use]
     pub fn system() -> Self {
-        let since = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or(Duration::ZERO);
-        Self::from_micros(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+        Self(0).after(since.unwrap_or(Duration::ZERO))
     }
 
     /// The time `duration` later, at most [`Self::MAX`].
