@@ -33,7 +33,7 @@ impl Default for ServerConfig {
             limits: ServerLimits::default(),
             password: None,
             replicas: 0,
-            run_id: Incarnation::default(),
+            run_id: Incarnation::random(),
         }
     }
 }
@@ -118,12 +118,6 @@ impl Incarnation {
     #[must_use]
     pub fn random() -> Self {
         Self::from_seed(RandomState::new().hash_one(()))
-    }
-}
-
-impl Default for Incarnation {
-    fn default() -> Self {
-        Self::random()
     }
 }
 
