@@ -44,8 +44,6 @@ struct ServerState {
     node: Node,
     /// The outboxes of all open connections. An outbox can also close its connection.
     outboxes: BTreeMap<ConnectionId, Arc<Outbox>>,
-    /// The value of [`ServerLimits::output`](crate::ServerLimits::output).
-    output: usize,
     stopping: bool,
     /// The node answers nothing at the moment.
     frozen: bool,
@@ -75,11 +73,9 @@ impl Server {
                 format!("{address} is not a loopback address: use a real server for other hosts"),
             ));
         }
-        let output = config.limits.output;
         let shared = Arc::new(Mutex::new(ServerState {
             node: Node::new(config, ServerTime::system()),
             outboxes: BTreeMap::new(),
-            output,
             stopping: false,
             frozen: false,
             cuts: false,
@@ -283,7 +279,7 @@ impl ServerState {
     fn push_messages(&mut self) {
         while let Some((id, bytes)) = self.node.poll_push() {
             if let Some(outbox) = self.outboxes.get(&id) {
-                outbox.push(id, &bytes, self.output);
+                outbox.push(id, &bytes, self.node.config.limits.output);
             }
         }
     }
