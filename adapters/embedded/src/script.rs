@@ -178,21 +178,17 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Failure> {
-        let answer = self.redis(&[b"GET", key])?;
-        Ok(if let Response::Bulk(text) = answer {
-            Some(text)
-        } else {
-            None
-        })
+        let Response::Bulk(text) = self.redis(&[b"GET", key])? else {
+            return Ok(None);
+        };
+        Ok(Some(text))
     }
 
     fn pttl(&mut self, key: &[u8]) -> Result<i64, Failure> {
-        let answer = self.redis(&[b"PTTL", key])?;
-        Ok(if let Response::Integer(left) = answer {
-            left
-        } else {
-            0
-        })
+        let Response::Integer(left) = self.redis(&[b"PTTL", key])? else {
+            return Ok(0);
+        };
+        Ok(left)
     }
 
     fn set(&mut self, key: &[u8], value: &[u8], millis: i64) -> CommandResult {
@@ -392,11 +388,9 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         run.redis(&[b"DEL", lock])?;
         run.publish(10, 11, b"free");
     }
-    let mut answer = run.answer(refusal.unwrap_or((1, 0)));
-    if let Response::Array(items) = &mut answer {
-        items.push(released.into());
-    }
-    Ok(answer)
+    let (code, value) = refusal.unwrap_or((1, 0));
+    let reply = [code, value, run.us(), released];
+    Ok(Response::Array(reply.map(Response::Integer).into()))
 }
 
 fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
