@@ -35,12 +35,15 @@ impl Response {
 
     /// Appends the bytes of the reply. The recursion is only as deep as the replies that commands build.
     pub(crate) fn encode(&self, output: &mut BytesMut, protocol: Protocol) {
+        let encode_all = |items: &[Self], output: &mut BytesMut| {
+            for item in items {
+                item.encode(output, protocol);
+            }
+        };
         match self {
             Self::Array(items) => {
                 encode::array(output, items.len());
-                for item in items {
-                    item.encode(output, protocol);
-                }
+                encode_all(items, output);
             }
             Self::Bulk(bytes) => encode::bulk(output, bytes),
             Self::Integer(value) => encode::integer(output, *value),
@@ -54,17 +57,11 @@ impl Response {
             Self::Null => encode::null(output, protocol),
             Self::Push(items) => {
                 encode::push(output, items.len(), protocol);
-                for item in items {
-                    item.encode(output, protocol);
-                }
+                encode_all(items, output);
             }
             #[expect(clippy::cast_precision_loss, reason = "tokens are below 2^53")]
             Self::Score(score) => encode::double(output, *score as f64, protocol),
-            Self::Sequence(answers) => {
-                for answer in answers {
-                    answer.encode(output, protocol);
-                }
-            }
+            Self::Sequence(answers) => encode_all(answers, output),
             Self::Simple(text) => encode::simple(output, text.as_bytes()),
             Self::Text(text) => encode::verbatim(output, *b"txt", text, protocol),
         }
