@@ -99,8 +99,7 @@ fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult
 }
 
 fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {
-    let words = [channel, message].map(|word| Bytes::copy_from_slice(word));
-    let [channel_name, text] = words.map(Response::Bulk);
+    let [channel_name, text] = [channel, message].map(|word| Response::Bulk(word.clone()));
     let told = Response::Push(vec![scope.named("message"), channel_name, text]);
     let channel = Channel {
         scope,
