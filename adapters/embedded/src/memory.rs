@@ -41,15 +41,6 @@ struct MemoryState {
     told: BTreeMap<ConnectionId, BytesMut>,
 }
 
-impl MemoryState {
-    /// Keeps messages for other connections.
-    fn keep_pushes(&mut self) {
-        while let Some((connection, bytes)) = self.node.poll_push() {
-            self.told.entry(connection).or_default().unsplit(bytes);
-        }
-    }
-}
-
 impl MemoryNode {
     /// A node without keys, whose clock shows `now`.
     #[must_use]
@@ -158,7 +149,9 @@ impl MemoryConnection {
             self.output.unsplit(output.split());
         }
         self.output.unsplit(output);
-        shared.keep_pushes();
+        while let Some((subscriber, bytes)) = shared.node.poll_push() {
+            shared.told.entry(subscriber).or_default().unsplit(bytes);
+        }
         // a connection learns from `is_open` that it was closed
         while shared.node.poll_closed().is_some() {}
     }

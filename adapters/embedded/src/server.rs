@@ -225,7 +225,7 @@ fn serve(
         loop {
             let (progress, open) = {
                 let mut shared = lock(shared);
-                if shared.stands_still() {
+                if shared.frozen && !shared.stopping {
                     drop(shared);
                     thread::sleep(FROST);
                     continue;
@@ -260,11 +260,6 @@ fn serve(
 }
 
 impl ServerState {
-    /// Whether the node answers nothing at the moment.
-    const fn stands_still(&self) -> bool {
-        self.frozen && !self.stopping
-    }
-
     /// Adds a connection, unless there are too many. If the server was stopped meanwhile, this closes the socket.
     fn connect(&mut self, outbox: Arc<Outbox>) -> Option<ConnectionId> {
         let id = self.node.connect().ok()?;

@@ -36,7 +36,7 @@ pub(crate) struct Peer {
     pub(crate) database: u8,
     pub(crate) id: ConnectionId,
     /// Empty if the connection has no name.
-    name: Bytes,
+    pub(crate) name: Bytes,
     pub(crate) parser: Parser,
     pub(crate) protocol: Protocol,
     /// Messages that were not sent yet.
@@ -77,9 +77,5 @@ impl Peer {
         }
         self.name = Bytes::copy_from_slice(name);
         Ok(())
-    }
-
-    pub(crate) fn name(&self) -> &Bytes {
-        &self.name
     }
 }

@@ -150,7 +150,7 @@ pub(super) fn quit(call: &mut Call<'_>, _: &[Bytes]) -> CommandResult {
 }
 
 pub(super) fn getname(call: &mut Call<'_>) -> CommandResult {
-    let name = call.session.name();
+    let name = &call.session.name;
     Ok(if name.is_empty() {
         Response::Null
     } else {
