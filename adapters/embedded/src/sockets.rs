@@ -112,22 +112,18 @@ impl Sockets {
 
     /// Returns the next events. Without any, the clock jumps to `until`.
     pub fn wait(&mut self, until: Option<Instant>) -> Vec<(Conn, SocketEvent)> {
-        for (conn, socket) in &mut self.open {
+        self.open.retain(|conn, socket| {
             let bytes = socket.connection.receive();
             let pieces = bytes.chunks(ROOM).map(BytesMut::from);
             self.news
                 .extend(pieces.map(|piece| (*conn, SocketEvent::Received(piece))));
-            if !socket.connection.is_open() {
+            let is_open = socket.connection.is_open();
+            if !is_open {
                 let reason = "the node has closed the connection".into();
                 self.news.push((*conn, SocketEvent::Closed(reason)));
             }
-        }
-        let ended = |(conn, news): &(Conn, SocketEvent)| {
-            matches!(news, SocketEvent::Closed(_)).then_some(*conn)
-        };
-        for conn in self.news.iter().filter_map(ended) {
-            self.open.remove(&conn);
-        }
+            is_open
+        });
         let passed = match until {
             Some(until) if self.news.is_empty() => until.duration_since(self.now),
             _ => LATENCY,
