@@ -31,10 +31,8 @@ pub(super) fn auth(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
 
 /// If the node has no password, it accepts any. A failed attempt changes nothing.
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
-    let right = match &call.node.config.password {
-        Some(expected) => constant_time_eq(expected, password),
-        None => true,
-    };
+    let expected = call.node.config.password.as_ref();
+    let right = expected.is_none_or(|expected| constant_time_eq(expected, password));
     if user != USER || !right {
         return Err(Failure::WRONG_PASSWORD);
     }

@@ -195,10 +195,8 @@ pub(super) fn pexpire(
         .checked_add(millis)
         .ok_or_else(|| Failure::expire_time("pexpire"))?;
     let key = call.key(name);
-    let Some(current) = call.node.store.expiry(&key, call.now) else {
-        return Ok(false.into());
-    };
-    if !allows(current, deadline) {
+    let current = call.node.store.expiry(&key, call.now);
+    if !current.is_some_and(|current| allows(current, deadline)) {
         return Ok(false.into());
     }
     if deadline <= now {
