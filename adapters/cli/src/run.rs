@@ -15,7 +15,7 @@ use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Release, Verdict
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
 use crate::console::{Console, start_log};
-use crate::deadline::DeadlineRule;
+use crate::deadline::{DeadlineRule, TTL_MIN};
 use crate::exit::{Exit, Failed};
 use crate::keeper::Assignment;
 use crate::nodes::{self, GroupKeys};
@@ -52,9 +52,14 @@ fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Fail
     start_log(console, args.verbose, args.quiet || args.json)?;
     let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
+        let (lease, advice) = match args.ticket {
+            Some(_) => (format!("the lease of the ticket, {ttl:?},"), ""),
+            None if max < TTL_MIN => (format!("the shortest lease, {TTL_MIN:?},"), ""),
+            None => (format!("--ttl {ttl:?}"), "lower --ttl, or "),
+        };
         return Err(Failed::usage(format_args!(
-            "--ttl {ttl:?} is longer than --max-ttl {max:?}, the longest lease of any client of these \
-             nodes: lower --ttl, or raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"
+            "{lease} is longer than --max-ttl {max:?}, the longest lease of any client of these \
+             nodes: {advice}raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"
         )));
     }
     let keys = args.key.iter().chain(&args.keys).cloned();

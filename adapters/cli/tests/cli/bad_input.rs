@@ -36,7 +36,7 @@ fn options_that_can_not_work() {
     let fleet = Fleet::start(3);
     let urls = fleet.urls();
     let long = "k".repeat(5_000);
-    let table: [(&[&str], &[&str]); 18] = [
+    let table: [(&[&str], &[&str]); 19] = [
         (&["--ttl", "0", "key", "--", "echo"], &["'0'", "--ttl"]),
         (&["--ttl", "0s", "key", "--", "echo"], &["'0s'", "--ttl"]),
         (
@@ -51,6 +51,10 @@ fn options_that_can_not_work() {
         (
             &["--ttl", "1m", "--max-ttl", "30s", "key", "--", "echo"],
             &["--ttl 60s", "--max-ttl 30s"],
+        ),
+        (
+            &["--max-ttl", "100ms", "key", "--", "echo"],
+            &["the shortest lease, 200ms,", "nodes: raise --max-ttl"],
         ),
         (&["--ttl", "ten", "key", "--", "echo"], &["ten"]),
         (
