@@ -177,7 +177,7 @@ pub(crate) enum Action {
     /// This also removes the mark of a job that is done (`quorlock run --every`), so that the job can run again. Then it shows who
     /// has the lock.
     ///
-    /// Exit status: 0 the holder does not have the lock any more; 64 bad arguments; 69 it may still have the lock, or no quorum votes.
+    /// Exit status: 0 the holder does not have the lock any more; 64 bad arguments; 69 it may still have the lock.
     Unlock(LockArgs),
     /// Show all locks that are held, and who holds them.
     ///
