@@ -17,7 +17,7 @@ use crate::args::AskArgs;
 use crate::client::{builder, start};
 use crate::connection::AdminConnection;
 use crate::exit::Failed;
-use crate::nodes::NodeGroup;
+use crate::nodes::{NodeGroup, PasswordFile};
 use crate::report::{KeyNames, Millis, span};
 
 /// How many digits of an owner tell one client from another.
@@ -27,6 +27,7 @@ const ID: usize = 8;
 pub(crate) struct Observer {
     pub(crate) client: Client,
     urls: Vec<NodeUrl>,
+    password: Option<PasswordFile>,
     accept_eviction: bool,
     patience: Duration,
     /// The name and address of each known client, by the first digits of its owners.
@@ -130,6 +131,7 @@ impl Observer {
         Ok(Self {
             client,
             urls: group.nodes(&args.nodes)?,
+            password: PasswordFile::of(&args.nodes),
             accept_eviction: args.nodes.accept_eviction,
             patience,
             names: HashMap::new(),
@@ -191,7 +193,11 @@ impl Observer {
             None | Some(Problem::Quarantined(_)) => self.url(&node.name),
             Some(problem) => return Err(io::Error::other(problem.to_string())),
         };
-        let url = url.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        let mut url = url.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        if let Some(file) = &self.password {
+            // the password may have changed since the command has started
+            url.set_credentials(file.read()?);
+        }
         AdminConnection::open(url, self.accept_eviction, self.patience).await
     }
 
@@ -216,7 +222,7 @@ impl Observer {
 }
 
 /// The first digits of the owner that holds a lock.
-fn client_id(lock: &LockStatus) -> Option<String> {
+pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
     match &lock.holder {
         Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
         Holder::Done(_) | Holder::Free | Holder::Unknown => None,

@@ -16,7 +16,7 @@ use crate::args::LockArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
-use crate::observer::{KeyLine, Observer};
+use crate::observer::{KeyLine, Observer, client_id};
 use crate::report::{self, json, printable, unix_millis, written};
 
 /// The time between two requests to the nodes.
@@ -57,20 +57,23 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
     let mut observer = Observer::start(&args.ask, &group).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
-    let (mut state, mut line) = (String::new(), String::new());
+    let (mut former, mut line) = (None, String::new());
     loop {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
         let lock = observer.line(args.key.clone(), &status).await;
         let mut text = String::new();
-        let is_new = lock.holding.state() != state;
+        // two clients may have the same name and address
+        let (state, client) = (lock.holding.state(), client_id(&status));
+        let seen = Some((state.clone(), client));
+        let is_new = seen != former;
+        former = seen;
         if is_new {
             if is_live && !line.is_empty() {
                 // keeps the previous state as a line of its own, without the remaining time
                 text = format!("{CLEAR}{line}\n");
             }
             let now = format_rfc3339_seconds(SystemTime::now());
-            state = lock.holding.state();
             line = printable(&format!("{now} {state}"));
             if let Some(error) = error(&status) {
                 // a line of its own, because a terminal may be too narrow for both

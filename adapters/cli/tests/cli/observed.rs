@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 use rustix::process::Signal;
 
@@ -170,6 +170,55 @@ fn each_change_of_a_lock_is_a_line() {
     // the text after the time
     let changes: Vec<&str> = told.lines().map(|line| &line[21..]).collect();
     assert_eq!(changes, ["free", &holder, "free"], "{told}");
+}
+
+/// Opens a connection as the client `name` with the id `digit`, and gives the lock `key` to this client.
+fn hold_as(server: &Server, name: &str, digit: &str) -> Connection {
+    let mut holder = Connection::to(server);
+    holder.order(&["CLIENT", "SETNAME", &format!("{name}@{}", digit.repeat(8))]);
+    holder.order(&["SET", "key", &format!("{}-{:016}", digit.repeat(32), 1)]);
+    holder
+}
+
+/// All clients of the library on one host look alike by default.
+#[test]
+fn a_new_holder_with_the_same_name_is_a_change() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let _first = hold_as(&fleet[0], "quorlock", "a");
+    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &["--json", "key"]));
+    thread::sleep(Duration::from_secs(1));
+    let _second = hold_as(&fleet[0], "quorlock", "b");
+    thread::sleep(Duration::from_secs(1));
+    watch.signal(Signal::INT);
+    let changes = watch.finish().answers();
+    let digits = changes.iter().map(|it| &it["owner"].as_str().unwrap()[..1]);
+    assert_eq!(digits.collect::<Vec<_>>(), ["a", "b"]);
+}
+
+#[test]
+fn new_holders_are_named_after_the_password_has_changed() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let marks = Marks::new();
+    let file = marks.path("password");
+    let set_password = |password: &str| {
+        let rule = format!(">{password}");
+        let user = ["ACL", "SETUSER", "ada", "on", "resetpass", &rule];
+        Connection::to(&fleet[0]).order(&[&user[..], &["+@all", "~*", "&*"]].concat());
+        fs::write(&file, password).unwrap();
+    };
+    set_password("old");
+    let path = file.to_str().unwrap();
+    let options = ["--user", "ada", "--password-file", path, "key"];
+    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &options));
+    thread::sleep(Duration::from_secs(1));
+    set_password("new");
+    let _holder = hold_as(&fleet[0], "billing", "a");
+    thread::sleep(Duration::from_secs(1));
+    watch.signal(Signal::INT);
+    let told = watch.finish().stdout;
+    assert!(told.contains("held by billing at 127.0.0.1"), "{told}");
 }
 
 #[test]
