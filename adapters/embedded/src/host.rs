@@ -62,6 +62,7 @@ impl Node {
     /// last changes to disk.
     pub fn restore(&mut self, snapshot: &Snapshot) {
         self.store = snapshot.0.clone();
+        self.store.limits = self.config.limits;
     }
 
     /// Makes the node part of a cluster, or updates its knowledge of the cluster. If the node has lost slots, it deletes

@@ -447,7 +447,7 @@ fn arm(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.answer((-2, other)));
     }
     let whole = run.number(2)?.saturating_mul(1_000);
-    let since = since.filter(|since| same_run && us >= *since);
+    let since = since.filter(|since| same_run && (0..=us).contains(since));
     let left = whole - since.map_or(0, |since| us - since);
     if left <= 0 && since.is_some() {
         run.redis(&[b"SET", key, &armed])?;

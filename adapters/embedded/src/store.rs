@@ -102,7 +102,7 @@ pub(crate) struct Store {
     changed: bool,
     /// The memory of all entries.
     used: usize,
-    limits: ServerLimits,
+    pub(crate) limits: ServerLimits,
 }
 
 impl Store {

@@ -4,9 +4,10 @@
 use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorlock_core::server::script::RELEASE;
+use quorlock_core::server::script::{ARM, RELEASE};
 use quorlock_embedded::{
-    ConnectionId, Incarnation, KeyValue, Node, Progress, ServerConfig, ServerTime, StoredKeys,
+    ConnectionId, Incarnation, KeyValue, Node, Progress, ServerConfig, ServerLimits, ServerTime,
+    StoredKeys,
 };
 use quorlock_resp::encode;
 
@@ -106,6 +107,37 @@ fn keys_outlive_a_restart_where_they_are_kept_and_scripts_never() {
         let run: [&[u8]; 5] = [b"EVALSHA", RELEASE.sha.as_bytes(), b"1", b"k", b"v"];
         assert!(call(&mut node, connection, &run).starts_with("-NOSCRIPT"));
     }
+}
+
+/// `arm.lua` reads only digits, so it takes such a key for garbage.
+#[test]
+fn a_quarantine_that_began_before_1970_begins_again() {
+    for since in ["-1", "-9223372036854775808"] {
+        let (mut node, connection) = node();
+        let stored = format!("Q:f00d:1000:{since}");
+        call(&mut node, connection, &[b"SET", b"k", stored.as_bytes()]);
+        let arm: [&[u8]; 6] = [b"EVAL", ARM.text.as_bytes(), b"1", b"k", b"f00d", b"1000"];
+        let reply = call(&mut node, connection, &arm);
+        assert!(reply.starts_with("*3\r\n:-1\r\n:1000\r\n"), "{reply}");
+    }
+}
+
+#[test]
+fn a_snapshot_of_another_node_does_not_bring_its_limits() {
+    let limits = ServerLimits {
+        keys: 0,
+        ..ServerLimits::default()
+    };
+    let full = ServerConfig {
+        limits,
+        ..ServerConfig::default()
+    };
+    let (mut node, connection) = node();
+    node.restore(&Node::new(full, NOW).snapshot());
+    assert_eq!(
+        call(&mut node, connection, &[b"SET", b"k", b"v"]),
+        "+OK\r\n"
+    );
 }
 
 #[test]
