@@ -411,16 +411,9 @@ impl Locks {
         self.advance(now);
         let now = self.cx.now;
         while let Some(place) = self.cx.nodes.timers.pop_due(now) {
-            if let Some(node) =
-                NodeId::new(place).filter(|node| self.cx.nodes.connected.contains(*node))
-            {
-                let Context {
-                    config,
-                    nodes,
-                    commands,
-                    ..
-                } = &mut self.cx;
-                nodes.on_timeout(now, config, node, commands);
+            let cx = &mut self.cx;
+            if let Some(node) = NodeId::new(place).filter(|it| cx.nodes.connected.contains(*it)) {
+                cx.nodes.on_timeout(now, &cx.config, node, &mut cx.commands);
                 self.on_node_change(node, None);
             }
         }

@@ -7,7 +7,6 @@ use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
 use crate::event::{Event, NodeChange, Warning};
 use crate::lock::acquire::{Acquisition, Next};
-use crate::lock::context::Context;
 use crate::nodes::NodeState;
 use crate::nodes::id::NodeId;
 use crate::nodes::problem::Problem;
@@ -40,16 +39,11 @@ impl Locks {
         let is_new = self.cx.nodes.set_state(now, node, state);
         let mut warning = None;
         if is_new {
-            let Context {
-                config,
-                nodes,
-                commands,
-                ..
-            } = &mut self.cx;
-            let (apart, is_replaced) = nodes.admit(now, config, node, commands);
+            let cx = &mut self.cx;
+            let (apart, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
             // A new server may lack our keys. So may the same server, if it was a replica meanwhile; a quorum survives that.
             // In a cluster, a new primary is another node. A restarted one may have old copies of keys that have moved.
-            if (is_replaced || nodes.members.len() == 1) && !is_cluster {
+            if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
                 // a renewal repairs the node, or tells the holder that its lock is lost
                 let mut at = now;
                 for id in self.table.entries.ids() {
