@@ -112,9 +112,9 @@ impl Inspections {
         true
     }
 
-    /// Ends the questions that are due at `now`.
-    pub(super) fn on_timeout(&mut self, cx: &mut Context, now: Instant) {
-        while let Some(id) = self.open.pop_due(now) {
+    /// Ends the questions that are due.
+    pub(super) fn on_timeout(&mut self, cx: &mut Context) {
+        while let Some(id) = self.open.pop_due(cx.now) {
             self.give_up(cx, id, &CommandError::NotSent(Problem::Silent));
         }
     }

@@ -408,8 +408,7 @@ impl Locks {
 
     /// Handles everything that is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.advance(now);
-        let now = self.cx.now;
+        let now = self.advance(now);
         while let Some(place) = self.cx.nodes.timers.pop_due(now) {
             let cx = &mut self.cx;
             if let Some(node) = NodeId::new(place).filter(|it| cx.nodes.connected.contains(*it)) {
@@ -424,7 +423,7 @@ impl Locks {
                 self.acquiring(id, Acquisition::on_timeout);
             }
         }
-        self.inspections.on_timeout(&mut self.cx, now);
+        self.inspections.on_timeout(&mut self.cx);
         self.queues.on_timeout(&self.table, &mut self.cx);
         while let Some(id) = self.cx.releases.pop_due(now) {
             self.cx.on_release_timeout(id);

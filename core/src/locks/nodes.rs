@@ -25,8 +25,7 @@ impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
     /// [`CommandError::ConnectionLost`](crate::CommandError) for each open command of its old connection.
     pub fn handle_node(&mut self, now: Instant, node: NodeId, state: NodeState) {
-        self.advance(now);
-        let now = self.cx.now;
+        let now = self.advance(now);
         if !self.cx.nodes.members.contains(node) || self.is_closed() {
             return;
         }
@@ -118,12 +117,8 @@ impl Locks {
 
     /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
     pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
-        self.advance(now);
-        if self
-            .cx
-            .nodes
-            .on_clock(self.cx.now, &self.cx.config, node, sample)
-        {
+        let now = self.advance(now);
+        if self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
             self.on_node_change(node, None);
         }
     }
