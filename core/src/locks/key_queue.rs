@@ -172,10 +172,6 @@ impl KeyQueues {
         }
     }
 
-    pub(super) fn ids(&self) -> Vec<Id> {
-        self.queues.ids()
-    }
-
     /// Notes whether the client wants messages when the key is released.
     pub(super) fn set_subscribed(&mut self, queue: Id, is_subscribed: bool) {
         if let Some(queue) = self.queues.get_mut(queue)

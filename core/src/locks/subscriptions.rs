@@ -137,7 +137,7 @@ impl KeyQueues {
         if cx.nodes.info(node).is_some_and(|info| info.pushes) {
             cx.nodes.can_push.insert(node);
             self.refusing.remove(node);
-            for id in self.ids() {
+            for id in self.queues.ids() {
                 if self.get(id).is_some_and(|queue| queue.is_subscribed) {
                     self.subscribe_queue(locks, cx, id);
                 }
@@ -148,7 +148,7 @@ impl KeyQueues {
     /// A connection has ended, and its subscriptions with it.
     pub(super) fn end_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         cx.nodes.can_push.remove(node);
-        for id in self.ids() {
+        for id in self.queues.ids() {
             self.end_subscription(locks, cx, id, node);
         }
     }
