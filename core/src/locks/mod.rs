@@ -213,10 +213,8 @@ impl Locks {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
-        if !lease.is_held || lease.keys.are_several() {
-            return self.release(now, lock);
-        }
-        self.end(lock.0, true, Some(self.cx.now + span));
+        let leaves_mark = lease.is_held && !lease.keys.are_several();
+        self.end(lock.0, true, leaves_mark.then(|| self.cx.now + span));
         Ok(())
     }
 
