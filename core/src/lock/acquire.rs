@@ -259,9 +259,7 @@ impl Acquisition {
             cx.send_release(id, asked, false);
             return NodeSet::EMPTY;
         }
-        let to = asked.intersection(release.unsent);
-        release.unsent = release.unsent.difference(to);
-        release.pending = release.pending.union(to);
+        let to = release.note_sent(cx.now, asked);
         let instruction = Instruction::HandOver {
             from: release.owner,
             to: round.claim(self.request.ttl, None),

@@ -51,7 +51,7 @@ pub(crate) struct PendingRelease {
     /// Nodes that were sent the release, and have not answered.
     pub(crate) pending: NodeSet,
     /// Nodes that get the release as soon as they are connected.
-    pub(crate) unsent: NodeSet,
+    unsent: NodeSet,
     /// Nodes that get the release again after a pause.
     retrying: NodeSet,
     /// Nodes whose answer to an earlier release was lost. If the key is gone there, that release may have deleted it.
@@ -143,14 +143,8 @@ impl PendingRelease {
         }
     }
 
-    /// Sends the release to those of `nodes` that have not been sent it yet. `id` is its name.
-    pub(crate) fn send(
-        &mut self,
-        id: Id,
-        now: Instant,
-        (nodes, full_text): (NodeSet, bool),
-        commands: &mut VecDeque<Command>,
-    ) {
+    /// Returns those of `nodes` that have not been sent the release yet, and notes that they get it now.
+    pub(crate) fn note_sent(&mut self, now: Instant, nodes: NodeSet) -> NodeSet {
         let to = self.unsent.intersection(nodes);
         self.early = if now < self.window.until + AFTER_DEADLINE {
             self.early.union(to)
@@ -159,6 +153,18 @@ impl PendingRelease {
         };
         self.unsent = self.unsent.difference(to);
         self.pending = self.pending.union(to);
+        to
+    }
+
+    /// Sends the release to those of `nodes` that have not been sent it yet. `id` is its name.
+    pub(crate) fn send(
+        &mut self,
+        id: Id,
+        now: Instant,
+        (nodes, full_text): (NodeSet, bool),
+        commands: &mut VecDeque<Command>,
+    ) {
+        let to = self.note_sent(now, nodes);
         let successor = self.successor.take().map(|it| *it);
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,

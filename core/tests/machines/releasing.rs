@@ -1017,3 +1017,48 @@ fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
         assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
     }
 }
+
+/// Node 2 may still execute the first acquire until 500 ms, so it must get a release of that owner afterwards.
+fn check_release_behind_late_acquire(with_waiter: bool) {
+    let mut world = World::unconnected(&config(3));
+    (0..3).for_each(|index| world.ready_with(index, cannot_kill()));
+    let lock = world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer(0, &acquire, Said::Done);
+    world.answer(1, &acquire, Said::Done);
+    acquired(world.event());
+    world.now = at(1);
+    world.down(2);
+    world.answer(2, &acquire, Said::ConnectionLost);
+    world.ready_with(2, cannot_kill());
+    world.now = at(2);
+    let waiter = with_waiter.then(|| world.acquire(Wait::Forever));
+    world.set.release(world.now, lock).unwrap();
+    if let Some(waiter) = waiter {
+        let handover = world.command(Operation::HandOver);
+        world.answer(0, &handover, both(Said::Done, Said::Done));
+        world.answer(1, &handover, both(Said::Done, Said::Done));
+        world.answer(2, &handover, both(Said::Missing, Said::Done));
+        world.set.release(world.now, waiter).unwrap();
+        let release = world.command(Operation::Release);
+        world.answer_all(&release, &Said::Done);
+    } else {
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, Said::Done);
+        world.answer(1, &release, Said::Done);
+        world.answer(2, &release, Said::Missing);
+    }
+    run_to(&mut world, 10_000);
+    let again = world.next_command().expect("a release after the deadline");
+    assert_eq!((again.owner, again.to), (acquire.owner, node(2).into()));
+}
+
+#[test]
+fn the_release_of_a_held_lock_is_repeated_behind_a_late_acquire() {
+    check_release_behind_late_acquire(false);
+}
+
+#[test]
+fn the_release_in_a_handover_is_repeated_behind_a_late_acquire() {
+    check_release_behind_late_acquire(true);
+}
