@@ -315,6 +315,9 @@ impl Locks {
     /// A node has answered a command, or will not answer it any more.
     pub fn handle_answer(&mut self, now: Instant, node: NodeId, id: CommandId, answer: Answer) {
         self.advance(now);
+        if self.is_closed() {
+            return;
+        }
         let (lock, attempt) = (id.sender, (node, id.attempt));
         match answer {
             Answer::Acquire(answer) => {
@@ -469,7 +472,8 @@ impl Locks {
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
-    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys.
+    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, nor a single try or an adoption
+    /// that has overtaken a waiter of this client.
     #[must_use]
     pub fn holds_any(&self, keys: &Keys) -> bool {
         keys.iter().any(|key| {

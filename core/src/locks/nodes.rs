@@ -118,7 +118,7 @@ impl Locks {
     /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
     pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
         let now = self.advance(now);
-        if self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
+        if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
             self.on_node_change(node, None);
         }
     }

@@ -1062,3 +1062,15 @@ fn the_release_of_a_held_lock_is_repeated_behind_a_late_acquire() {
 fn the_release_in_a_handover_is_repeated_behind_a_late_acquire() {
     check_release_behind_late_acquire(true);
 }
+
+#[test]
+fn a_closed_client_does_not_answer_noscript() {
+    let mut world = guarded(1, RestartCheck::Strict);
+    world.ready_with(0, up(9_999));
+    let arm = world.command(Operation::Arm);
+    world.set.close(world.now, at(1_000));
+    assert!(world.set.is_closed());
+    let error = ServerError::new(b"NOSCRIPT No matching script");
+    world.answer(0, &arm, Said::Refused(error));
+    world.no_command();
+}
