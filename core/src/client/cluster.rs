@@ -127,8 +127,8 @@ impl CoreClient {
         }
     }
 
-    /// A node has answered the question for the slots; `None` if the answer has no map.
-    pub(super) fn on_slots(&mut self, node: NodeId, ranges: Option<Vec<SlotRange>>) {
+    /// A node has answered the question for the slots; `ranges` is empty if the answer has no map.
+    pub(super) fn on_slots(&mut self, node: NodeId, ranges: Vec<SlotRange>) {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
@@ -142,14 +142,9 @@ impl CoreClient {
             cluster.due = Instant::NEVER;
         }
         let mut map = SlotMap::new();
-        for SlotRange {
-            first,
-            last,
-            primary,
-        } in ranges.into_iter().flatten()
-        {
-            if let Some(node) = self.find(primary) {
-                map.assign(first, last, node);
+        for range in ranges {
+            if let Some(node) = self.find(range.primary) {
+                map.assign(range.first, range.last, node);
             }
         }
         let owners = map.nodes();

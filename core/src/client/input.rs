@@ -60,7 +60,6 @@ impl CoreClient {
             grants_for_disk: _,
             ready,
             redirects,
-            slots_told,
             slots,
             refused,
             unexpected,
@@ -90,8 +89,8 @@ impl CoreClient {
         if !redirects.is_empty() {
             self.follow_redirects(node, redirects);
         }
-        if slots_told {
-            self.on_slots(node, slots);
+        if let Some(ranges) = slots {
+            self.on_slots(node, ranges);
         }
     }
 }
@@ -119,9 +118,7 @@ struct Found {
     ready: bool,
     /// Commands that belong to another node.
     redirects: Vec<(CommandId, Redirect)>,
-    /// The node has answered the question for the slots.
-    slots_told: bool,
-    /// The slots, if the answer could be read.
+    /// The answer to the question for the slots; empty if it could not be read.
     slots: Option<Vec<SlotRange>>,
     /// The node has become a replica, or refuses our new credentials.
     refused: Option<ServerError>,
@@ -170,9 +167,8 @@ impl Reader<'_> {
                 }
             }
             Received::Reply(NodeRequest::Slots, value, _) => {
-                let cluster = self.cluster;
-                self.found.slots = cluster.and_then(|it| it.slots(self.node, value));
-                self.found.slots_told = true;
+                let ranges = self.cluster.and_then(|it| it.slots(node, value));
+                self.found.slots = Some(ranges.unwrap_or_default());
             }
         }
     }

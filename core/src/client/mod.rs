@@ -725,7 +725,7 @@ impl CoreClient {
                         self.lose_command(node, command);
                     }
                 }
-                NodeRequest::Slots => self.on_slots(node, None),
+                NodeRequest::Slots => self.on_slots(node, Vec::new()),
             }
         }
     }
