@@ -51,31 +51,24 @@ impl CoreClient {
         let result = link
             .session
             .receive(now, bytes, |received| reader.take(received));
+        let found = reader.found;
         // `WAITAOF` needs no new stall timer: that of the command before it is still running
-        for _ in 0..reader.found.grants_for_disk {
+        for _ in 0..found.grants_for_disk {
             link.session
                 .send(now, NodeRequest::Replicas, &self.replicas);
         }
-        let Found {
-            grants_for_disk: _,
-            ready,
-            redirects,
-            slots,
-            refused,
-            unexpected,
-        } = reader.found;
         let recovered = link.has_recovered(now, &self.config.timing);
-        if let Some(error) = unexpected {
+        if let Some(error) = found.unexpected {
             self.cut(
                 node,
                 Problem::Disconnected(alloc::format!("{error}").into()),
             );
         } else if let Err(error) = result {
             self.cut(node, problem_of(error));
-        } else if let Some(error) = refused {
+        } else if let Some(error) = found.refused {
             // the name of the node may lead to another server by now, or this one may become a primary again
             self.cut(node, Problem::Server(error));
-        } else if ready || recovered {
+        } else if found.ready || recovered {
             link.succeed(now);
             let info = link.session.info().clone();
             self.watch(node);
@@ -86,10 +79,10 @@ impl CoreClient {
             }
             self.want_slots(now);
         }
-        if !redirects.is_empty() {
-            self.follow_redirects(node, redirects);
+        if !found.redirects.is_empty() {
+            self.follow_redirects(node, found.redirects);
         }
-        if let Some(ranges) = slots {
+        if let Some(ranges) = found.slots {
             self.on_slots(node, ranges);
         }
     }
