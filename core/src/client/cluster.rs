@@ -20,7 +20,6 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::wire::command::CommandId;
-use crate::wire::reply::{Answer, CommandError};
 
 impl CoreClient {
     /// Connects to the seeds that are not in use yet.
@@ -55,10 +54,7 @@ impl CoreClient {
     pub(super) fn follow_redirects(&mut self, node: NodeId, redirects: Vec<(CommandId, Redirect)>) {
         for (command, Redirect { slot, to, asking }) in redirects {
             let Some(to) = self.find(to) else {
-                let error = CommandError::NotSent(Problem::TooManyPrimaries);
-                let answer = Answer::none(command.operation, error);
-                self.locks
-                    .handle_answer(self.locks.cx.now, node, command, answer);
+                self.refuse(node, command, Problem::TooManyPrimaries);
                 continue;
             };
             if !asking {
