@@ -96,16 +96,11 @@ impl CoreClient {
     pub(super) fn ask_for_slots(&mut self) {
         let now = self.locks.cx.now;
         let members = self.locks.cx.nodes.members;
+        let ready: NodeSet = members.iter().filter(|node| self.is_ready(*node)).collect();
         let Some(cluster) = &mut self.cluster else {
             return;
         };
         cluster.due = Instant::NEVER;
-        let links = &self.links;
-        let ready = |node: &NodeId| {
-            let link = links.get(node.index());
-            link.is_some_and(|link| link.phase == LinkPhase::Ready)
-        };
-        let ready: NodeSet = members.iter().filter(ready).collect();
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
             self.find_seeds();
@@ -152,7 +147,7 @@ impl CoreClient {
             self.locks.set_slots(self.locks.cx.now, map);
             whole &= !is_old && self.retire();
         }
-        if whole && self.all_ready(owners) {
+        if whole && owners.iter().all(|node| self.is_ready(node)) {
             if let Some(cluster) = &mut self.cluster {
                 cluster.attempts = 0;
             }
@@ -161,11 +156,9 @@ impl CoreClient {
         }
     }
 
-    fn all_ready(&self, nodes: NodeSet) -> bool {
-        nodes.iter().all(|node| {
-            let link = self.links.get(node.index());
-            link.is_some_and(|link| link.phase == LinkPhase::Ready)
-        })
+    fn is_ready(&self, node: NodeId) -> bool {
+        let link = self.links.get(node.index());
+        link.is_some_and(|link| link.phase == LinkPhase::Ready)
     }
 
     /// Drops the nodes that have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
