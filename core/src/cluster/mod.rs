@@ -65,10 +65,7 @@ impl Cluster {
 
     /// The node to ask instead, if the reply names one.
     pub(crate) fn redirect(&self, node: NodeId, reply: Value<'_>) -> Option<Redirect> {
-        let (Value::Error(line) | Value::BulkError(line)) = reply else {
-            return None;
-        };
-        Redirect::read(line, self.endpoint(node)?)
+        Redirect::read(reply.as_error()?, self.endpoint(node)?)
     }
 
     /// Reads the slots from a reply; `None` if it can't be read.

@@ -129,11 +129,7 @@ impl Handshake {
     ) -> HandshakeProgress {
         let step = self.steps.pop_front().unwrap_or(HandshakeStep::Optional);
         let info = text(reply);
-        let error = if let Value::Error(line) | Value::BulkError(line) = reply {
-            Some(ServerError::new(line))
-        } else {
-            None
-        };
+        let error = reply.as_error().map(ServerError::new);
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
             (_, Some(error)) if is_passing(&error) => return HandshakeProgress::Failed(error),
