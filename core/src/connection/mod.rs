@@ -409,25 +409,18 @@ fn read_push<T>(
         Some(Value::Bulk(text) | Value::Simple(text)) => text,
         _ => b"",
     };
+    let oldest = queue.front().map(|expected| &expected.question);
     match text() {
         b"message" | b"smessage" => on(Received::Message(text(), text())),
         b"ssubscribe" | b"subscribe" | b"unsubscribe" => {
-            let is_answered = |oldest: &Expected<T>| {
-                matches!(
-                    oldest.question,
-                    Question::Subscribe(_) | Question::Unsubscribe(_)
-                )
-            };
-            if queue.front().is_some_and(is_answered) {
+            if let Some(Question::Subscribe(_) | Question::Unsubscribe(_)) = oldest {
                 answer(queue.pop_front(), push, on);
             }
         }
         // A server also sends this on its own, when the slot leaves it. If that comes just before the answer to our command for
         // another channel, the two answers are swapped. That does no harm, because each one names its channel.
         b"sunsubscribe" => {
-            let is_answered =
-                |oldest: &Expected<T>| matches!(oldest.question, Question::Unsubscribe(_));
-            if queue.front().is_some_and(is_answered) {
+            if let Some(Question::Unsubscribe(_)) = oldest {
                 answer(queue.pop_front(), push, on);
             }
             on(Received::ChannelEnded(text()));
