@@ -270,7 +270,8 @@ impl Command {
                 self.encode_claim(claim, script, node, out);
             }
             Instruction::Arm => {
-                self.begin(script::ARM, 1, 2, out);
+                script::ARM.begin_call(self.full_text, 1, 2, out);
+                encode::bulk(out, ARMED_KEY);
                 encode::bulk(out, node.incarnation.as_ref().map_or(&[], RunId::as_bytes));
                 encode::bulk_integer(out, i64::from(node.max_ttl.as_millis()));
             }
@@ -383,12 +384,8 @@ impl Command {
     /// Appends the start of a call, including the keys of the lock.
     fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut BytesMut) {
         script.begin_call(self.full_text, keys, arguments, out);
-        if self.operation() == Operation::Arm {
-            encode::bulk(out, ARMED_KEY);
-        } else {
-            for key in self.keys.iter() {
-                encode::bulk(out, key);
-            }
+        for key in self.keys.iter() {
+            encode::bulk(out, key);
         }
     }
 }
