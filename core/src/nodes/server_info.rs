@@ -15,9 +15,8 @@ impl RunId {
     /// A run id, as `INFO` shows it: 40 letters and digits.
     #[must_use]
     pub fn new(text: &[u8]) -> Option<Self> {
-        let id: &[u8; 40] = text.first_chunk()?;
-        let plain = id.iter().all(u8::is_ascii_alphanumeric);
-        (plain && text.len() == id.len()).then_some(Self(*id))
+        let id: [u8; 40] = text.try_into().ok()?;
+        id.iter().all(u8::is_ascii_alphanumeric).then_some(Self(id))
     }
 
     /// The run id as text.

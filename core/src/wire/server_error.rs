@@ -83,11 +83,8 @@ impl ServerError {
         let text = String::from_utf8_lossy(line.get(..MESSAGE_MAX).unwrap_or(line));
         // one line without control characters, because the text goes into logs and terminals
         let clean = |c: char| if c.is_control() { '\u{fffd}' } else { c };
-        let message: String = text.chars().map(clean).collect();
-        Self {
-            kind,
-            message: message.into_boxed_str(),
-        }
+        let message = text.chars().map(clean).collect();
+        Self { kind, message }
     }
 
     /// What the error means for the vote of the node.
