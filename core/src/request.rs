@@ -65,9 +65,7 @@ impl AcquireRequest {
             requested: None,
         }
     }
-}
 
-impl AcquireRequest {
     /// How long a place in the fair queue lasts; `None` without such a queue.
     pub(crate) fn place(&self, config: &Config) -> Option<Duration> {
         match self.fairness.unwrap_or(config.fairness) {
