@@ -71,7 +71,7 @@ impl Nodes {
             self.on_clock(now, config, node, sample);
         }
         match missing_right(config, &info) {
-            Some(problem) => self.set_trust(node, Trust::Refused(problem)),
+            Some(problem) => self.refuse(node, problem, Instant::NEVER),
             None => self.check_restart(now, config, (node, &info), commands),
         }
         let mut changed = NodeSet::EMPTY;
@@ -108,7 +108,7 @@ impl Nodes {
                 let error = info.refusal.as_ref();
                 let words = "its reply lacks the uptime or the run id";
                 let words = error.map_or(words, |error| error.message());
-                self.set_trust(node, Trust::Refused(Problem::NeedsInfo(words.into())));
+                self.refuse(node, Problem::NeedsInfo(words.into()), Instant::NEVER);
             }
         }
     }

@@ -501,3 +501,26 @@ fn a_clock_far_from_the_others_is_reported_once() {
     assert!(matches!(world.poll_event(), Some(Event::Node(_))));
     assert_eq!(world.poll_event(), None);
 }
+
+#[test]
+fn a_missing_right_outlasts_a_clock_jump() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    let info = |world: &World, ahead| ServerInfo {
+        cannot_run_scripts: Some(quorlock_core::ServerError::new(b"NOPERM no")),
+        clock: Some(clock(world, ahead)),
+        ..up(1_000)
+    };
+    world.ready_with(0, info(&world, 0));
+    world.down(0);
+    world.ready_with(0, info(&world, 5_000_000));
+    assert!(matches!(
+        world.set.problem(node(0)),
+        Some(Problem::NeedsScripts(_))
+    ));
+    run_to(&mut world, 40_000);
+    let problem = world.set.problem(node(0));
+    assert!(
+        matches!(problem, Some(Problem::NeedsScripts(_))),
+        "after the timer: {problem:?}"
+    );
+}
