@@ -71,6 +71,9 @@ impl CoreClient {
         } else if found.ready || recovered {
             link.succeed(now);
             let info = link.session.info().clone();
+            if let Some(credentials) = link.next_login.take() {
+                self.set_credentials(now, node, credentials);
+            }
             self.watch(node);
             self.locks.handle_node(now, node, NodeState::Ready(info));
             if let Some(same @ Problem::SameServer(_)) = self.locks.problem(node) {

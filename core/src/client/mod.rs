@@ -227,14 +227,15 @@ impl CoreClient {
         }
     }
 
-    /// Sets the credentials for a node. Its present connection logs in again at once, and new connections use them as well. If
-    /// credentials expire, call this before they do. If the server refuses the new ones, the client closes the connection, and
-    /// connects again after a pause.
+    /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
+    /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
+    /// connection, and connects again after a pause.
     pub fn set_credentials(&mut self, now: Instant, node: NodeId, credentials: Credentials) {
         let now = self.locks.advance(now);
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
+        link.next_login = (link.phase == LinkPhase::Handshake).then(|| credentials.clone());
         if link.session.is_ready() {
             self.scratch.clear();
             credentials.encode(&mut self.scratch);

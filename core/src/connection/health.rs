@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use super::Session;
-use crate::config::{NodeConfig, Timing};
+use crate::config::{Credentials, NodeConfig, Timing};
 use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::util::random::Random;
@@ -46,6 +46,8 @@ pub(crate) struct Link {
     pub(crate) granted: VecDeque<(CommandId, Answer)>,
     /// Commands that were sent as one. The next answers to [`Joined`](NodeRequest::Joined) are for them, in this order.
     pub(crate) joined: VecDeque<CommandId>,
+    /// Credentials that were set while the handshake was open. The client logs in with them after it.
+    pub(crate) next_login: Option<Credentials>,
     /// How many connections have failed in a row without lasting for a while.
     failures: u32,
     /// When the last handshake was done.
@@ -106,6 +108,7 @@ impl Link {
             phase: LinkPhase::Waiting,
             granted: VecDeque::new(),
             joined: VecDeque::new(),
+            next_login: None,
             failures: 0,
             ready_since: Instant::NEVER,
         }

@@ -588,3 +588,23 @@ fn a_failed_write_that_is_not_reported_does_not_keep_the_client_busy() {
     wire.to(wire.now + millis(1_001));
     assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
 }
+
+#[test]
+fn credentials_that_change_during_a_handshake_are_used_after_it() {
+    let mut wire = Wire::new(with_password(None));
+    wire.connect();
+    assert!(wire.sent().contains("secret"));
+    let new = Credentials {
+        username: None,
+        password: "fresh".into(),
+    };
+    wire.client.set_credentials(wire.now, node(0), new);
+    wire.receive(HELLO);
+    wire.receive(&info(RUN));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len() + 1));
+    assert_eq!(wire.client.problem(node(0)), None, "ready");
+    assert!(
+        wire.sent().contains("fresh"),
+        "no login with the new password"
+    );
+}
