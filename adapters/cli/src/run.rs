@@ -52,11 +52,13 @@ fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Fail
     start_log(console, args.verbose, args.quiet || args.json)?;
     let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
-        let (lease, advice) = match args.ticket {
-            Some(_) => (format!("the lease of the ticket, {ttl:?},"), ""),
-            None if max < TTL_MIN => (format!("the shortest lease, {TTL_MIN:?},"), ""),
-            None => (format!("--ttl {ttl:?}"), "lower --ttl, or "),
+        let lease = match args.ticket {
+            Some(_) => format!("the lease of the ticket, {ttl:?},"),
+            None if ttl == TTL_MIN => format!("the shortest lease, {ttl:?},"),
+            None => format!("--ttl {ttl:?}"),
         };
+        let can_lower = args.ticket.is_none() && max >= TTL_MIN;
+        let advice = if can_lower { "lower --ttl, or " } else { "" };
         return Err(Failed::usage(format_args!(
             "{lease} is longer than --max-ttl {max:?}, the longest lease of any client of these \
              nodes: {advice}raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"

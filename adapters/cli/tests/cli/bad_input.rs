@@ -36,7 +36,7 @@ fn options_that_can_not_work() {
     let fleet = Fleet::start(3);
     let urls = fleet.urls();
     let long = "k".repeat(5_000);
-    let table: [(&[&str], &[&str]); 19] = [
+    let table: [(&[&str], &[&str]); 20] = [
         (&["--ttl", "0", "key", "--", "echo"], &["'0'", "--ttl"]),
         (&["--ttl", "0s", "key", "--", "echo"], &["'0s'", "--ttl"]),
         (
@@ -55,6 +55,10 @@ fn options_that_can_not_work() {
         (
             &["--max-ttl", "100ms", "key", "--", "echo"],
             &["the shortest lease, 200ms,", "nodes: raise --max-ttl"],
+        ),
+        (
+            &["--ttl", "1m", "--max-ttl", "100ms", "key", "--", "echo"],
+            &["--ttl 60s", "nodes: raise --max-ttl"],
         ),
         (&["--ttl", "ten", "key", "--", "echo"], &["ten"]),
         (
