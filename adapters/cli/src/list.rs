@@ -72,7 +72,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                 let locks = held.iter().map(|(_, status)| status);
                 observer.find_holders(locks).await;
                 for (key, status) in held {
-                    lines.push(observer.line(key.clone(), &status).await);
+                    lines.push(observer.line(key.clone(), &status));
                 }
             }
         }

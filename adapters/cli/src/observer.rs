@@ -138,9 +138,8 @@ impl Observer {
         })
     }
 
-    /// Describes the state of a lock.
-    pub(crate) async fn line(&mut self, key: Bytes, status: &LockStatus) -> KeyLine {
-        self.find_holders([status]).await;
+    /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
+    pub(crate) fn line(&self, key: Bytes, status: &LockStatus) -> KeyLine {
         let holding = match &status.holder {
             Holder::Done(left) => Holding::Done {
                 left: Millis(*left),
@@ -164,13 +163,14 @@ impl Observer {
         if new.is_empty() {
             return;
         }
-        let known = self.ask_all(clients);
-        let known = known.await.into_iter().filter_map(|(_, names)| names.ok());
-        let known = known.flatten().map(|(id, name)| (id, Some(name)));
-        self.names.extend(known);
-        // remembers the clients that are gone, so that it does not ask for them again
-        for id in new {
-            self.names.entry(id).or_default();
+        for (_, answer) in self.ask_all(clients).await {
+            let Ok(known) = answer else { continue };
+            let known = known.into_iter().map(|(id, name)| (id, Some(name)));
+            self.names.extend(known);
+            // remembers the clients that are gone, so that it does not ask for them again
+            for id in &new {
+                self.names.entry(id.clone()).or_default();
+            }
         }
     }
 

@@ -79,7 +79,8 @@ pub(crate) fn status(
                 // shows only the primary that has the key
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
             }
-            lock = Some((observer.line(key, &status).await, status));
+            observer.find_holders([&status]).await;
+            lock = Some((observer.line(key, &status), status));
         }
         if !unlock {
             // if this takes too long, the nodes count as the client knows them

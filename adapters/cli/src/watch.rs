@@ -61,7 +61,8 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
     loop {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
-        let lock = observer.line(args.key.clone(), &status).await;
+        observer.find_holders([&status]).await;
+        let lock = observer.line(args.key.clone(), &status);
         let mut text = String::new();
         // two clients may have the same name and address
         let (state, client) = (lock.holding.state(), client_id(&status));

@@ -213,8 +213,11 @@ fn new_holders_are_named_after_the_password_has_changed() {
     let options = ["--user", "ada", "--password-file", path, "key"];
     let watch = Running::start(quorlock_on("watch", &fleet.urls(), &options));
     thread::sleep(Duration::from_secs(1));
-    set_password("new");
+    // the file gets the new password before the server does
+    fs::write(&file, "new").unwrap();
     let _holder = hold_as(&fleet[0], "billing", "a");
+    thread::sleep(Duration::from_secs(1));
+    set_password("new");
     thread::sleep(Duration::from_secs(1));
     watch.signal(Signal::INT);
     let told = watch.finish().stdout;
