@@ -112,8 +112,9 @@ impl Runtime for Connections {
             connection
         } else {
             let client = redis::Client::open(format!("redis://{address}")).unwrap();
-            let config =
-                ConnectionManagerConfig::new().set_response_timeout(Some(Duration::from_secs(5)));
+            // in `one_byte_at_a_time`, the answer to the handshake takes five seconds or more
+            let patience = Some(Duration::from_secs(30));
+            let config = ConnectionManagerConfig::new().set_response_timeout(patience);
             let connection = ConnectionManager::new_with_config(client, config).await;
             let connection = connection.map_err(io::Error::other)?;
             let mut connections = self.connections.lock().unwrap();
