@@ -119,9 +119,10 @@ impl Observer {
         let client = start(builder)?;
         let mut watch = client.watch_nodes();
         let all_known = async {
-            while let Some(nodes) = watch.changed().await {
+            while watch.changed().await.is_some() {
                 let is_known = |node: &NodeStatus| node.problem != Some(Problem::Connecting);
-                if nodes.iter().all(is_known) && client.knows_all_slots() {
+                // the slots come first, because they add nodes that are not connected yet
+                if client.knows_all_slots() && client.nodes().iter().all(is_known) {
                     return;
                 }
             }

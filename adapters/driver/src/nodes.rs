@@ -222,14 +222,16 @@ pub(crate) async fn ready(
     };
     let mut watch = NodeWatch::new(Arc::clone(state));
     let mut alarm = Alarm::default();
-    let mut nodes = NodeStatus::of_all(state);
+    // the slots come first, because they add nodes that are not connected yet
+    let look = || (knows_all_slots(), NodeStatus::of_all(state));
+    let (mut has_all_slots, mut nodes) = look();
     loop {
         let left = end.duration_since(state.now());
         let count = |votes: &dyn Fn(&Problem) -> bool| {
             let votes = |node: &&NodeStatus| node.problem.as_ref().is_none_or(votes);
             nodes.iter().filter(votes).count()
         };
-        if count(&|_| false) >= needed(&nodes) && knows_all_slots() {
+        if count(&|_| false) >= needed(&nodes) && has_all_slots {
             return Ok(nodes);
         }
         let may_vote = |problem: &Problem| {
@@ -250,7 +252,7 @@ pub(crate) async fn ready(
             alarm.poll(cx, &*state.runtime, at).map(|()| None)
         });
         let is_over = changed.await.is_none();
-        nodes = NodeStatus::of_all(state);
+        (has_all_slots, nodes) = look();
         if is_over {
             return Err(not_ready(nodes));
         }
