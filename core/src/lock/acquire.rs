@@ -185,7 +185,7 @@ impl Acquisition {
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.silent = NodeSet::EMPTY;
         }
-        let ends = self.round_end(cx);
+        let ends = cx.round_end(self.request.ttl);
         self.begin_round(cx, ends, Contest::of(cx.now), None)
     }
 
@@ -196,14 +196,8 @@ impl Acquisition {
             let place = self.take_place(cx, release.asked);
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
-        let ends = self.round_end(cx);
+        let ends = cx.round_end(self.request.ttl);
         self.begin_round(cx, ends, Contest::of(cx.now), Some(release))
-    }
-
-    /// When a round ends if it starts now.
-    fn round_end(&self, cx: &Context) -> Instant {
-        let half_lease = self.request.ttl.as_duration() / 2;
-        cx.now + half_lease.min(cx.config.timing.round_timeout)
     }
 
     fn begin_round(
@@ -739,7 +733,7 @@ impl Acquisition {
         let (ends, contest) = if round.decision() == Decision::Won {
             // The round has won, but the former owner must first notice its deleted key. Start afresh, to have a whole lease
             // afterwards.
-            (self.round_end(cx), Contest::of(cx.now))
+            (cx.round_end(self.request.ttl), Contest::of(cx.now))
         } else {
             // all rounds of a contest have the deadline of the first one
             (round.ends, round.contest.next())
@@ -764,7 +758,8 @@ impl Acquisition {
     /// The release of what a round may have taken. `None` if no node can have its key.
     fn release_of(&self, cx: &Context, round: &Round) -> Option<PendingRelease> {
         let asked = Some(round.may_hold()).filter(|nodes| !nodes.is_empty())?;
-        let ends = (cx.keys_end(self.request.ttl), round.window());
+        let window = cx.window(round.started, round.ends);
+        let ends = (cx.keys_end(self.request.ttl), window);
         let keys = self.request.keys.clone();
         let mut release = PendingRelease::new(keys, round.owner, asked, round.group.needed, ends);
         release.held = round.granted;

@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) events: VecDeque<Event>,
     /// How long the last decided round took.
     pub(crate) round_time: Duration,
+    /// How much later than our clock the clock of a server may reach a deadline.
+    deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
     owners: u64,
 }
@@ -54,6 +56,8 @@ pub(crate) struct Validity {
 impl Context {
     pub(crate) fn new(config: Arc<Config>, now: Instant) -> Result<Self, ConfigError> {
         let needed = config.votes_needed()?;
+        // the client reads the clock of a server at least at each ping, and a deadline is at most one round ahead
+        let (ping_after, round) = (config.timing.ping_after, config.timing.round_timeout);
         Ok(Self {
             now,
             clock_went_back: None,
@@ -68,6 +72,7 @@ impl Context {
             commands: VecDeque::new(),
             events: VecDeque::new(),
             round_time: Duration::ZERO,
+            deadline_margin: config.drift.over(ping_after.saturating_add(round)),
             owners: 0,
             config,
         })
@@ -136,6 +141,17 @@ impl Context {
         let notice = self.config.timing.lost_notice.min(longest_notice);
         let lost_at = until.saturating_sub(notice);
         (lost_at > self.now).then_some(Validity { until, lost_at })
+    }
+
+    /// When a round for a lease of this length ends, if it starts now.
+    pub(crate) fn round_end(&self, ttl: Ttl) -> Instant {
+        self.now + (ttl.as_duration() / 2).min(self.config.timing.round_timeout)
+    }
+
+    /// When a node may execute a command that is sent at `from` with this deadline.
+    pub(crate) fn window(&self, from: Instant, deadline: Instant) -> AcquireWindow {
+        let until = deadline + self.deadline_margin;
+        AcquireWindow { from, until }
     }
 
     /// The latest end of a key on a node that executes the command now.

@@ -38,7 +38,7 @@ pub(crate) struct Lease {
     attempt: u32,
     /// The [counter](crate::Owner::counter) of our owner.
     owner: u64,
-    /// When a node may still execute the acquire.
+    /// When a node may still execute the acquire, or a repair.
     window: AcquireWindow,
     /// The attempt that has won. Late answers to it still show which nodes have the key.
     won_in: u32,
@@ -242,7 +242,7 @@ impl Lease {
             is_held: true,
             attempt: won_in,
             owner: round.owner.counter(),
-            window: round.window(),
+            window: cx.window(round.started, round.ends),
             won_in,
             valid_until: validity.until,
             lost_at: validity.lost_at,
@@ -634,12 +634,19 @@ impl Lease {
         self.ask_to_repair(cx, nodes, false);
     }
 
-    fn ask_to_repair(&self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
+    fn ask_to_repair(&mut self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
+        if nodes.is_empty() {
+            return;
+        }
+        // like an acquire, a repair from a broken connection may arrive after the release
+        let deadline = cx.round_end(self.ttl);
+        let until = cx.window(cx.now, deadline).until;
+        self.window.until = self.window.until.max(until);
         let claim = Claim {
             owner: cx.owner(self.owner),
             ttl: self.ttl,
             token: None,
-            deadline: Instant::NEVER,
+            deadline,
             queue: None,
         };
         self.send(cx, Instruction::Repair(claim), nodes, full_text);

@@ -31,9 +31,6 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a release is sent again to a node that answered with an error.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Added to the deadline of an acquire: it is a time of the server's clock, which we only know roughly.
-const AFTER_DEADLINE: Duration = Duration::from_millis(5);
-
 /// A release that is not complete yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PendingRelease {
@@ -146,7 +143,7 @@ impl PendingRelease {
     /// Returns those of `nodes` that have not been sent the release yet, and notes that they get it now.
     pub(crate) fn note_sent(&mut self, now: Instant, nodes: NodeSet) -> NodeSet {
         let to = self.unsent.intersection(nodes);
-        self.early = if now < self.window.until + AFTER_DEADLINE {
+        self.early = if now < self.window.until {
             self.early.union(to)
         } else {
             self.early.difference(to)
@@ -229,7 +226,7 @@ impl PendingRelease {
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
         // until its deadline. We know when the release was sent, but not when the node has executed it.
         if self.early.contains(node) && nodes.may_execute_late(node, self.window.from) {
-            self.retry(node, self.window.until + AFTER_DEADLINE);
+            self.retry(node, self.window.until);
         }
     }
 

@@ -80,7 +80,7 @@ impl Contest {
     }
 }
 
-/// When a node may execute an acquire: from its sending to the end of its round.
+/// When a node may execute an acquire: from its sending until the clock of the node has certainly passed its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AcquireWindow {
     pub(crate) from: Instant,
@@ -139,13 +139,6 @@ impl Round {
             token,
             ends,
             contest: Contest::of(started),
-        }
-    }
-
-    pub(crate) const fn window(&self) -> AcquireWindow {
-        AcquireWindow {
-            from: self.started,
-            until: self.ends,
         }
     }
 

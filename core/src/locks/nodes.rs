@@ -131,17 +131,20 @@ impl Locks {
         match &command.instruction {
             Instruction::Arm | Instruction::Clock | Instruction::Count(_) | Instruction::Set(_) => {
             }
-            Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. } => {
+            Instruction::Acquire(claim)
+            | Instruction::HandOver { to: claim, .. }
+            | Instruction::Repair(claim) => {
                 let at_risk = self.cx.nodes.info(node).is_some_and(|info| !info.can_kill);
                 let clock = self.cx.nodes.clock(node).filter(|_| at_risk);
                 options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
-                // the mark of a job grants nothing, so a node in quarantine may take it too
-                options.incarnation.take_if(|_| claim.owner == Owner::DONE);
+                // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
+                if command.operation() == Operation::Repair || claim.owner == Owner::DONE {
+                    options.incarnation = None;
+                }
             }
             Instruction::Extend { .. }
             | Instruction::Inspect
             | Instruction::Release { .. }
-            | Instruction::Repair(_)
             | Instruction::Subscribe
             | Instruction::Unsubscribe => options.incarnation = None,
         }

@@ -471,7 +471,7 @@ fn a_mark_that_is_repeated_is_not_taken_for_another_owner() {
     world.ready_with(0, cannot_kill());
     let mark = world.finish(lock);
     world.answer(0, &mark, both(Said::Done, Said::Done));
-    run_to(&mut world, 505);
+    run_to(&mut world, 702);
     let again = world.command(Operation::HandOver);
     world.answer(0, &again, both(Said::HeldByOther(None), held(50_000)));
     run_to(&mut world, 20_000);
@@ -895,9 +895,9 @@ fn where_kill_is_forbidden_an_acquire_has_a_deadline_in_the_servers_clock() {
     world.ready_with(0, facts);
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::Missing);
-    run_to(&mut world, 504);
+    run_to(&mut world, 701);
     world.no_command();
-    run_to(&mut world, 505);
+    run_to(&mut world, 702);
     let again = world.command(Operation::Release);
     world.answer(0, &again, Said::Done);
     run_to(&mut world, 10_000);
@@ -950,12 +950,12 @@ fn after_a_killed_connection_no_release_is_repeated() {
 
 #[test]
 fn a_release_that_was_sent_before_the_deadline_is_repeated_behind_it() {
-    // the node may execute the acquire until 500 ms, and the client adds 5 ms
+    // the node may execute the acquire until 500 ms, and the client adds 202 ms for the drift of clocks
     for (sent, answered, again) in [
-        (1, 499, Some(505)),
-        (1, 700, Some(700)),
-        (504, 504, Some(505)),
-        (505, 505, None),
+        (1, 499, Some(702)),
+        (1, 800, Some(800)),
+        (701, 701, Some(702)),
+        (702, 702, None),
     ] {
         let mut world = World::unconnected(&config(1));
         world.ready_with(0, cannot_kill());
@@ -1073,4 +1073,40 @@ fn a_closed_client_does_not_answer_noscript() {
     let error = ServerError::new(b"NOSCRIPT No matching script");
     world.answer(0, &arm, Said::Refused(error));
     world.no_command();
+}
+
+#[test]
+fn a_repair_has_a_deadline_and_the_release_is_repeated_behind_it() {
+    let mut world = World::unconnected(&config(3));
+    let facts = |world: &World| ServerInfo {
+        clock: Some(clock(world, 0)),
+        ..cannot_kill()
+    };
+    (0..3).for_each(|index| world.ready_with(index, facts(&world)));
+    let lock = world.hold();
+    world.now = at(800);
+    world
+        .set
+        .extend(world.now, lock, Ttl::new(millis(TTL)).unwrap())
+        .unwrap();
+    let extend = world.command(Operation::Extend);
+    for (index, said) in [Said::Done, Said::Done, Said::Missing]
+        .into_iter()
+        .enumerate()
+    {
+        world.answer(index, &extend, said);
+    }
+    let repair = world.command(Operation::Repair);
+    let deadline = (EPOCH + 1_300_000).to_string();
+    assert!(encoded(&world, 2, &repair).contains(&deadline));
+    world.down(2);
+    world.answer(2, &repair, Said::ConnectionLost);
+    world.ready_with(2, facts(&world));
+    world.set.release(world.now, lock).unwrap();
+    let release = world.command(Operation::Release);
+    world.answer_all(&release, &Said::Done);
+    run_to(&mut world, 1_501);
+    world.no_command();
+    run_to(&mut world, 1_502);
+    assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
