@@ -140,6 +140,7 @@ impl Run {
         let now = ServerTime::from_micros(1_700_000_000_000_000);
         let config = ServerConfig {
             first_incarnation: true,
+            forbidden: Vec::new(),
             limits: LIMITS,
             password: password.then(|| "secret".into()),
             replicas: 0,

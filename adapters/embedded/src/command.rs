@@ -201,6 +201,9 @@ fn run(
     if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
         return Err(Failure::NO_AUTH);
     }
+    if call.node.config.forbidden.iter().any(|it| it == name) {
+        return Err(Failure::forbidden(name));
+    }
     server::admit(call, name, arguments)?;
     match (&command.handler, arguments) {
         (Handler::Any(run) | Handler::OneOrMore(run), rest) => run(call, rest),

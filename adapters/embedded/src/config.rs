@@ -15,6 +15,9 @@ pub struct ServerConfig {
     /// at once: they read this as `quorlock_first_incarnation` in `INFO`. Set it to `false` if your program has had another
     /// node at this address, with the same clients.
     pub first_incarnation: bool,
+    /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
+    /// `client|kill`. This is for tests, because managed services forbid some commands.
+    pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,
     /// The password for `AUTH` and `HELLO .. AUTH default`; `None` if clients need none.
@@ -30,6 +33,7 @@ impl Default for ServerConfig {
     fn default() -> Self {
         Self {
             first_incarnation: true,
+            forbidden: Vec::new(),
             limits: ServerLimits::default(),
             password: None,
             replicas: 0,

@@ -151,6 +151,11 @@ impl Failure {
         Self::of(&[text.as_bytes()])
     }
 
+    pub(crate) fn forbidden(command: &str) -> Self {
+        let text = format!("NOPERM this user has no permissions to run the '{command}' command");
+        Self::of(&[text.as_bytes()])
+    }
+
     pub(crate) fn expire_time(command: &str) -> Self {
         let text = format!("ERR invalid expire time in '{command}' command");
         Self::of(&[text.as_bytes()])

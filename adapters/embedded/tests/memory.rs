@@ -139,6 +139,22 @@ fn a_password_is_asked_for_before_anything_is_done() {
 }
 
 #[test]
+fn a_forbidden_command_is_refused_also_in_a_script() {
+    let config = ServerConfig {
+        forbidden: vec!["client|kill".to_owned(), "set".to_owned()],
+        ..ServerConfig::default()
+    };
+    let node = MemoryNode::new(config, NOW);
+    let mut connection = node.connect().unwrap();
+    assert_eq!(
+        reply(&mut connection, &[b"CLIENT", b"KILL", b"ID", b"9"]),
+        b"-NOPERM this user has no permissions to run the 'client|kill' command\r\n"
+    );
+    assert!(reply(&mut connection, &[b"CLIENT", b"ID"]).starts_with(b":"));
+    assert!(acquire(&mut connection, b"me").starts_with(b"-NOPERM"));
+}
+
+#[test]
 fn input_waits_when_the_output_is_full() {
     let limits = ServerLimits {
         output: 10,

@@ -79,6 +79,7 @@ impl Server {
     pub(crate) fn new() -> Self {
         let config = ServerConfig {
             first_incarnation: false,
+            forbidden: Vec::new(),
             limits: ServerLimits::DEFAULT,
             password: None,
             replicas: 0,

@@ -299,6 +299,7 @@ pub(super) fn run_id_of(number: usize, life: usize) -> Incarnation {
 pub(super) fn node_of((number, life): (usize, usize), replicas: u8, now: ServerTime) -> Node {
     let config = ServerConfig {
         first_incarnation: false,
+        forbidden: Vec::new(),
         limits: ServerLimits::DEFAULT,
         password: None,
         replicas,

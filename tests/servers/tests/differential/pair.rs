@@ -45,6 +45,7 @@ impl Pair {
         let wording = Wording::of(connection.call(&["INFO", "server"]).bytes());
         let config = ServerConfig {
             first_incarnation: true,
+            forbidden: Vec::new(),
             // the default limits of a server, as far as the test can reach them
             limits: ServerLimits {
                 bulk: 512 << 20,
