@@ -141,7 +141,7 @@ impl Renewal {
 #[cfg(test)]
 mod key_step_tests {
     use super::*;
-    use crate::wire::OwnerName;
+    use crate::wire::{Form, OwnerName};
 
     const NOW: i64 = 1_700_000_000_000;
 
@@ -166,6 +166,7 @@ mod key_step_tests {
             lock: Some((0, name(1))),
             giver: (ask == Ask::HandOver).then(|| name(3)),
             lease_ms: 100,
+            form: Form::Plain,
         };
         let step = KeyStep {
             request: &request,
@@ -235,7 +236,7 @@ mod key_step_tests {
 #[cfg(test)]
 mod all_step_tests {
     use super::*;
-    use crate::wire::OwnerName;
+    use crate::wire::{Form, OwnerName};
 
     const OWNER: OwnerName = OwnerName { life: 1, round: 1 };
 
@@ -276,6 +277,7 @@ mod all_step_tests {
                 with: Some((1, OWNER)),
                 giver: None,
                 lease_ms: 100,
+                form: Form::Plain,
             };
             let checked = check_all(&request, code, &keys(before), &keys(after));
             assert_eq!(checked.is_ok(), whole, "{ask:?} {code:?} {before} {after}");

@@ -1,5 +1,6 @@
 //! Connections between clients and nodes: delays, faults, and the bytes in flight.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
@@ -9,7 +10,7 @@ use quorlock_embedded::ConnectionId;
 use super::client::Peer;
 use super::clock::nanos;
 use super::invariant::{Checked, Invariant};
-use super::plan::{Ending, Fate, Network, Subject, Weather, below, choose};
+use super::plan::{Ending, Fate, Network, Plan, Subject, Weather, below, choose};
 use super::trace::Place;
 use super::wire::{self, Ask, Request};
 use super::world::{What, World};
@@ -116,7 +117,25 @@ impl World<'_> {
         });
         self.connections[connection].requests.extend(requests);
         self.send(connection, Toward::Node, bytes, message);
+        if let Some(late) = self.breaks(client, node) {
+            self.cut(client, node, Fate::Late(late));
+        }
         checked
+    }
+
+    /// If the last message to a node breaks its connection, returns how late it arrives: before the faults are over.
+    fn breaks(&mut self, client: usize, node: usize) -> Option<Duration> {
+        let (Network::Varying(weather), Ending::Quiet { after }) =
+            (&self.plan.network, self.plan.ending)
+        else {
+            return None;
+        };
+        let one_in = Some(weather.break_one_in).filter(|it| *it > 0)?;
+        let number = self.link(client, node).sent[Toward::Node as usize];
+        let drawn = self.choose(Subject::Break, client, node, Toward::Node, number);
+        let late = below(drawn.rotate_left(32), nanos(Duration::from_secs(1)));
+        (drawn.is_multiple_of(one_in) && self.now + late < nanos(after))
+            .then(|| Duration::from_nanos(late))
     }
 
     /// Sends bytes in one piece or in two.
@@ -193,7 +212,12 @@ impl World<'_> {
             let input = &mut it.server_input;
             let whole = input.len() == request.len;
             let copy = (whole && server.is_repeated(self.now, &request)).then(|| input.clone());
-            let executed = server.execute(self.now, session, &request, input, &mut output);
+            let numbers = [it.client as u64, node as u64, self.now, output.len() as u64];
+            let error = error_for(self.plan, &request, self.now, numbers).filter(|_| it.fed == 0);
+            let executed = match error {
+                Some(error) => server.refuse(self.now, &request, error, input, &mut output),
+                None => server.execute(self.now, session, &request, input, &mut output),
+            };
             executed.checked?;
             waits = executed.waits;
             if waits {
@@ -210,6 +234,11 @@ impl World<'_> {
                 let young = server.is_young(self.now);
                 let taken = (granted, executed.has_key);
                 self.rounds.answered(node, owner, taken, young);
+            }
+            if executed.code.is_some() {
+                self.rounds.executed(node, &request);
+            } else if executed.has_key && request.ask == Ask::Release {
+                self.rounds.refused(node, &request);
             }
             let answered = (executed.code, executed.refusal);
             self.tally.count_executed(&request, answered, late);
@@ -330,6 +359,26 @@ impl World<'_> {
     }
 }
 
+/// The error with which a node answers this request, if it does. There are none when the faults are over.
+fn error_for(plan: &Plan, request: &Request, now: u64, numbers: [u64; 4]) -> Option<&'static str> {
+    let (Network::Varying(weather), Ending::Quiet { after }) = (&plan.network, plan.ending) else {
+        return None;
+    };
+    let one_in = Some(weather.error_one_in).filter(|it| *it > 0 && now < nanos(after))?;
+    let drawn = choose(plan.seed, Subject::Error, numbers);
+    let needs_memory = matches!(
+        request.ask,
+        Ask::Acquire { .. } | Ask::Count | Ask::HandOver
+    );
+    let error = match below(drawn.rotate_left(32), 4) {
+        0 if needs_memory => "OOM command not allowed when used memory > 'maxmemory'.",
+        1 if request.lock.is_some() => "READONLY You can't write against a read only replica.",
+        2 => "LOADING Redis is loading the dataset in memory",
+        _ => "BUSY Redis is busy running a script.",
+    };
+    drawn.is_multiple_of(one_in).then_some(error)
+}
+
 /// The delay of a message. Slow messages are a fault: there are none when the faults are over.
 fn travel(weather: &Weather, bad: bool, choice: impl Fn(Subject) -> u64) -> u64 {
     let (usual, longest) = (nanos(weather.usual), nanos(weather.longest));
@@ -433,7 +482,8 @@ impl Connection {
     /// Checks that no request repeats one that is still on its way to the node.
     pub(super) fn check_single(&self, leaving: &[Request]) -> Checked {
         let on_its_way = |request: &&Request| {
-            let mut earlier = self.requests.iter();
+            // after an error, a client may send the same request in another form
+            let mut earlier = self.requests.iter().filter(|it| it.form == request.form);
             let is_shared = |lock| request.locks().any(|other| other == lock);
             request.ask != Ask::Extend
                 && earlier.any(|it| it.ask == request.ask && it.locks().any(is_shared))
@@ -474,7 +524,7 @@ pub(super) enum Toward {
 #[cfg(test)]
 mod tests {
     use super::super::invariant::by_hand::broken;
-    use super::super::wire::{Ask, OwnerName};
+    use super::super::wire::{Ask, Form, OwnerName};
     use super::*;
 
     fn request(ask: Ask, round: usize) -> Request {
@@ -485,6 +535,7 @@ mod tests {
             with: None,
             giver: None,
             lease_ms: 100,
+            form: Form::Plain,
         }
     }
 

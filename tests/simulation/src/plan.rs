@@ -59,6 +59,8 @@ pub struct Settings {
     pub timing: Timing,
     /// Clients write to their nodes in reverse order. The order must not matter.
     pub backwards: bool,
+    /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
+    pub forbidden: (Members, &'static [&'static str]),
 }
 
 impl Settings {
@@ -88,6 +90,7 @@ impl Settings {
             ..Timing::DEFAULT
         },
         backwards: false,
+        forbidden: (Members::ALL, &[]),
     };
 }
 
@@ -370,6 +373,10 @@ pub struct Weather {
     pub longest: Duration,
     /// One message in this many arrives in two pieces; 0 means none.
     pub cut_one_in: u64,
+    /// One message to a node in this many breaks its connection, and arrives up to a second late; 0 means none.
+    pub break_one_in: u64,
+    /// One request in this many gets an error such as `BUSY`, and is not executed; 0 means none.
+    pub error_one_in: u64,
 }
 
 /// What an application does: it requests a lock, holds it for some time, and releases it.
@@ -473,8 +480,10 @@ impl Replicas {
 #[derive(Clone, Copy, Debug)]
 #[repr(u64)]
 pub(super) enum Subject {
+    Break = 6,
     Cut = 1,
     Delay = 2,
+    Error = 7,
     Jitter = 3,
     Lag = 5,
     Slow = 4,

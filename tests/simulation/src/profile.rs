@@ -29,6 +29,9 @@ pub enum Profile {
     Fair,
     /// Clocks run up to a fifth too fast or too slowly, and clients allow for no drift.
     NoDriftAllowance,
+    /// One of the profiles in which all invariants hold, but nodes forbid commands as managed services do, and
+    /// answer some requests with errors. Connections break while a request is on its way.
+    Restricted,
     /// The defaults. All faults happen, except flushed nodes and jumping clocks.
     Safe,
     /// Restart check `strict`. Nodes are flushed as well.
@@ -59,7 +62,7 @@ const QUIET: Duration = Duration::from_secs(8);
 
 impl Profile {
     /// All profiles.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::ClockJumps,
         Self::Cluster,
         Self::ClusterUnheard,
@@ -67,6 +70,7 @@ impl Profile {
         Self::FailoversUnheard,
         Self::Fair,
         Self::NoDriftAllowance,
+        Self::Restricted,
         Self::Safe,
         Self::Strict,
         Self::Unfenced,
@@ -84,6 +88,7 @@ impl Profile {
             Self::FailoversUnheard => "failovers-unheard",
             Self::Fair => "fair",
             Self::NoDriftAllowance => "no-drift-allowance",
+            Self::Restricted => "restricted",
             Self::Safe => "safe",
             Self::Strict => "strict",
             Self::Unfenced => "unfenced",
@@ -95,7 +100,12 @@ impl Profile {
     #[must_use]
     pub const fn breaks(self) -> &'static [Invariant] {
         match self {
-            Self::Cluster | Self::Failovers | Self::Fair | Self::Safe | Self::Strict => &[],
+            Self::Cluster
+            | Self::Failovers
+            | Self::Fair
+            | Self::Restricted
+            | Self::Safe
+            | Self::Strict => &[],
             Self::Unfenced => &[Invariant::NoStaleWrite],
             // tokens also fall if a replica has not received the counter
             Self::ClusterUnheard => &[Invariant::OneHolder, Invariant::TokensRise],
@@ -114,6 +124,9 @@ impl Profile {
     /// The plan that a seed gives.
     #[must_use]
     pub fn plan(self, seed: u64) -> Plan {
+        if self == Self::Restricted {
+            return restricted(seed);
+        }
         let mut random = Rng::with_seed(seed);
         let nodes = *pick(&mut random, &[1, 2, 3, 3, 3, 4, 5, 5, 5, 5, 5, 5]);
         let nodes = if self.is_cluster() {
@@ -172,6 +185,7 @@ impl Profile {
             | Self::Cluster
             | Self::ClusterUnheard
             | Self::Fair
+            | Self::Restricted
             | Self::Safe
             | Self::Unfenced => RestartCheck::Uptime,
         };
@@ -239,6 +253,33 @@ impl Profile {
     }
 }
 
+/// What nodes forbid in [`Profile::Restricted`].
+const FORBIDDEN: [&[&str]; 7] = [
+    &["client|kill"],
+    &["client|kill", "script|load"],
+    // clients speak RESP2, and get no messages
+    &["hello"],
+    &["hello", "client|id", "client|kill"],
+    &["subscribe", "ssubscribe"],
+    &["publish", "spublish"],
+    &["script|load"],
+];
+
+/// A plan of another profile, in which all or some nodes forbid commands.
+fn restricted(seed: u64) -> Plan {
+    use Profile::{Cluster, Failovers, Fair, Safe, Strict};
+    let mut random = Rng::with_seed(seed.rotate_left(16));
+    let mut plan = pick(&mut random, &[Cluster, Failovers, Fair, Safe, Safe, Strict]).plan(seed);
+    let nodes = [Members::ALL, Members(random.u64(..))];
+    plan.settings.forbidden = (*pick(&mut random, &nodes), *pick(&mut random, &FORBIDDEN));
+    // without `CLIENT KILL`, the commands of a broken connection matter
+    if let Network::Varying(weather) = &mut plan.network {
+        weather.break_one_in = *pick(&mut random, &[0, 10, 50]);
+        weather.error_one_in = *pick(&mut random, &[0, 10, 50]);
+    }
+    plan
+}
+
 /// A quiet, a usual and a bad network.
 const WEATHERS: [Weather; 3] = [
     Weather {
@@ -246,18 +287,24 @@ const WEATHERS: [Weather; 3] = [
         slow_one_in: 0,
         longest: Duration::from_micros(300),
         cut_one_in: 0,
+        break_one_in: 0,
+        error_one_in: 0,
     },
     Weather {
         usual: Duration::from_millis(1),
         slow_one_in: 20,
         longest: Duration::from_millis(200),
         cut_one_in: 5,
+        break_one_in: 0,
+        error_one_in: 0,
     },
     Weather {
         usual: Duration::from_millis(20),
         slow_one_in: 8,
         longest: Duration::from_millis(1_500),
         cut_one_in: 2,
+        break_one_in: 0,
+        error_one_in: 0,
     },
 ];
 

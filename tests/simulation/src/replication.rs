@@ -279,7 +279,7 @@ impl Server {
         let time = self.clock.server_time(now, self.jumped_us);
         let replicas = u8::try_from(self.replicas.len()).expect("as many as a plan says");
         let view = self.node.cluster().cloned();
-        self.node = node_of((self.number, self.life), replicas, time);
+        self.node = node_of((self.number, self.life), replicas, self.forbidden, time);
         self.node.restore(&keys);
         self.move_in(view);
         self.renewals = renewals;
@@ -296,10 +296,15 @@ pub(super) fn run_id_of(number: usize, life: usize) -> Incarnation {
 }
 
 /// A node with a long uptime and lagging replicas.
-pub(super) fn node_of((number, life): (usize, usize), replicas: u8, now: ServerTime) -> Node {
+pub(super) fn node_of(
+    (number, life): (usize, usize),
+    replicas: u8,
+    forbidden: &[&str],
+    now: ServerTime,
+) -> Node {
     let config = ServerConfig {
         first_incarnation: false,
-        forbidden: Vec::new(),
+        forbidden: forbidden.iter().map(ToString::to_string).collect(),
         limits: ServerLimits::DEFAULT,
         password: None,
         replicas,

@@ -11,6 +11,8 @@ use super::wire::{Ask, OwnerName, Request};
 struct Round {
     /// Nodes that got an acquire and have neither refused nor released it.
     open: u64,
+    /// Nodes that have executed a release.
+    released: u64,
     granted: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
     young: u64,
@@ -72,6 +74,23 @@ impl Rounds {
         }
     }
 
+    /// A node has executed a request, which may release locks.
+    pub(super) fn executed(&mut self, node: usize, request: &Request) {
+        let released = request.locks().filter(|_| request.ask == Ask::Release);
+        for owner in released.map(|(_, owner)| owner).chain(request.giver) {
+            let round = self.of(owner);
+            round.released |= 1 << node;
+            round.open &= !(1 << node);
+        }
+    }
+
+    /// A node has refused a release, and has the key. It needs another release.
+    pub(super) fn refused(&mut self, node: usize, request: &Request) {
+        if let Some((_, owner)) = request.lock {
+            self.of(owner).open |= 1 << node;
+        }
+    }
+
     /// A node has executed an acquire. `has_key`: the owner has the key now. `young`: the node may have forgotten grants.
     pub(super) fn answered(
         &mut self,
@@ -84,6 +103,9 @@ impl Rounds {
         let bit = 1 << node;
         if !has_key {
             round.open &= !bit;
+        } else if round.released & bit != 0 {
+            // the release has overtaken the acquire, so the node needs another one
+            round.open |= bit;
         }
         if granted && round.granted & bit == 0 {
             round.granted |= bit;
@@ -128,6 +150,7 @@ impl Rounds {
 #[cfg(test)]
 mod tests {
     use super::super::invariant::by_hand::broken;
+    use super::super::wire::Form;
     use super::*;
 
     const OWNER: OwnerName = OwnerName { life: 2, round: 5 };
@@ -140,6 +163,7 @@ mod tests {
             with: None,
             giver: None,
             lease_ms: 100,
+            form: Form::Plain,
         }
     }
 
@@ -162,6 +186,19 @@ mod tests {
         );
         rounds.answered(4, OWNER, (false, false), false);
         assert_eq!(broken(rounds.check_undone(2)), None, "refused");
+    }
+
+    #[test]
+    fn i14_a_release_that_was_overtaken_or_refused_must_be_repeated() {
+        let release = request(Ask::Release);
+        let mut rounds = Rounds::default();
+        rounds.executed(3, &release);
+        rounds.answered(3, OWNER, (true, true), false);
+        assert_eq!(broken(rounds.check_undone(2)), Some(Invariant::NothingLeft));
+        rounds.sent(3, &release);
+        assert_eq!(broken(rounds.check_undone(2)), None);
+        rounds.refused(3, &release);
+        assert_eq!(broken(rounds.check_undone(2)), Some(Invariant::NothingLeft));
     }
 
     #[test]

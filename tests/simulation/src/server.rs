@@ -16,7 +16,7 @@ use super::invariant::{Checked, Invariant};
 use super::key_checks::{self, KeyStep, Renewal};
 use super::plan::{Clock, Memory, Plan};
 use super::replication::{Copied, Replica, node_of, run_id_of};
-use super::wire::{self, OwnerName, Request};
+use super::wire::{self, Ask, OwnerName, Request};
 use super::world::{What, World};
 
 /// The keys of a node some time before a crash.
@@ -30,6 +30,8 @@ struct Disk {
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) node: Node,
+    /// The commands that it refuses.
+    pub(super) forbidden: &'static [&'static str],
     pub(super) number: usize,
     pub(super) clock: Clock,
     pub(super) jumped_us: i64,
@@ -90,8 +92,13 @@ impl Server {
     pub(super) fn new(plan: &Plan, number: usize) -> Self {
         let clock = plan.node_clocks[number];
         let now = clock.server_time(0, 0);
+        let forbidden = match plan.settings.forbidden {
+            (nodes, commands) if nodes.contains(number) => commands,
+            _ => &[],
+        };
         let mut server = Self {
-            node: node_of((number, 0), plan.replicas.each, now),
+            node: node_of((number, 0), plan.replicas.each, forbidden, now),
+            forbidden,
             number,
             clock,
             jumped_us: 0,
@@ -207,7 +214,9 @@ impl Server {
         let answered = output.len();
         let progress = self.node.handle_input(time, connection, input, output);
         let code = wire::code(&output[answered..]);
-        let refusal = wire::refusal(&output[answered..]);
+        // the handshake expects `NOSCRIPT`
+        let is_trial = |refusal: &&str| request.ask == Ask::Other && *refusal == wire::NO_SCRIPT;
+        let refusal = wire::refusal(&output[answered..]).filter(|it| !is_trial(it));
         let after = look(self);
         let mut checked = key_checks::check_all(request, code, &before, &after);
         let own = request.lock.map(|(_, owner)| owner);
@@ -246,6 +255,28 @@ impl Server {
             has_key,
             changes,
             checked,
+        }
+    }
+
+    /// Answers a whole request with an error, and does not execute it.
+    pub(super) fn refuse(
+        &self,
+        now: u64,
+        request: &Request,
+        error: &str,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+    ) -> Executed {
+        input.clear();
+        output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+        let is_own = |(key, owner)| self.holder(now, key) == Some(owner);
+        Executed {
+            code: None,
+            waits: false,
+            refusal: Some(wire::ERROR),
+            has_key: request.lock.is_some_and(is_own),
+            changes: Vec::new(),
+            checked: Ok(()),
         }
     }
 

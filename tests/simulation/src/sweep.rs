@@ -3,8 +3,9 @@
 use core::ops::Range;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::env;
+use std::panic::resume_unwind;
 use std::sync::{Mutex, PoisonError};
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 
 use super::{Invariant, Plan, Tally, Violation, run};
 
@@ -84,13 +85,16 @@ pub fn sweep(
         sum.0.add(&tally);
         sum.1.append(&mut failures);
     };
-    thread::scope(|scope| {
+    let ended: Vec<_> = thread::scope(|scope| {
         let threads = thread::available_parallelism().map_or(1, usize::from);
-        for _ in 0..threads {
-            scope.spawn(work);
-        }
+        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().map(ScopedJoinHandle::join).collect()
     });
+    // also after a panic, because another thread waits for this
     progress.over.store(true, Ordering::Relaxed);
+    if let Some(panic) = ended.into_iter().find_map(Result::err) {
+        resume_unwind(panic);
+    }
     let (tally, mut failures) = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     failures.sort_by_key(|failure: &Failure| failure.seed);
     (tally, failures)

@@ -78,6 +78,14 @@ tally! {
     behind: "refused behind a waiter",
     /// Locks that a client handed over to its next waiter.
     handed_over: "handed over",
+    /// Commands that a node could not execute at that time.
+    errors: "errors of nodes",
+    /// Commands that a node forbids.
+    forbidden: "forbidden commands",
+    /// Calls of a script that the node did not know.
+    unknown_scripts: "unknown scripts",
+    /// Acquires that a node refused because their deadline had passed.
+    past_deadline: "acquires past their deadline",
     /// Writes that the storage accepted.
     writes: "writes",
     /// Writes that the storage refused because of their token.
@@ -162,6 +170,9 @@ impl Tally {
         self.late += u64::from(late);
         match refusal {
             Some(wire::ASKED_THERE) => self.asked += 1,
+            Some(wire::ERROR) => self.errors += 1,
+            Some(wire::FORBIDDEN) => self.forbidden += 1,
+            Some(wire::NO_SCRIPT) => self.unknown_scripts += 1,
             Some(wire::MOVED) => self.moved += 1,
             Some(wire::TRY_AGAIN) => self.tried_again += 1,
             _ => {}
@@ -171,6 +182,7 @@ impl Tally {
             (Ask::Acquire { .. } | Ask::HandOver, Some(-4)) | (Ask::Count, Some(0)) => {
                 self.outbid += 1;
             }
+            (Ask::Acquire { .. } | Ask::HandOver, Some(-3)) => self.past_deadline += 1,
             (Ask::Acquire { .. }, Some(-6)) => self.behind += 1,
             (Ask::HandOver, Some(1)) => self.handed_over += 1,
             (Ask::Wait { replicas }, Some(heard)) if heard < replicas => self.unheard += 1,
@@ -238,10 +250,18 @@ impl Required {
             ("confirmed by replicas", tally.heard),
             ("not confirmed by replicas", tally.unheard),
         ];
+        let restricted = [
+            ("errors of nodes", tally.errors),
+            ("forbidden commands", tally.forbidden),
+            ("unknown scripts", tally.unknown_scripts),
+            ("acquires past their deadline", tally.past_deadline),
+        ];
         let own: &[&[_]] = if profile == Profile::Cluster {
             &[&forgetting, &cluster]
         } else if profile == Profile::Failovers {
             &[&lone, &failovers]
+        } else if profile == Profile::Restricted {
+            &[&forgetting, &lone, &restricted]
         } else if profile == Profile::Fair {
             &[&forgetting]
         } else {

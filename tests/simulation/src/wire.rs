@@ -9,6 +9,15 @@ use quorlock_resp::{Decoder, Value};
 /// The reply of a node whose slot is moving away.
 pub(super) const ASKED_THERE: &str = "ASK";
 
+/// The reply of a node that can't execute a request at present.
+pub(super) const ERROR: &str = "error";
+
+/// The reply to a command that the node forbids.
+pub(super) const FORBIDDEN: &str = "forbidden";
+
+/// The reply of a node that does not know a script.
+pub(super) const NO_SCRIPT: &str = "no script";
+
 /// The reply of a node that does not own the slot.
 pub(super) const MOVED: &str = "MOVED";
 
@@ -79,6 +88,17 @@ pub(super) enum Ask {
     Wait { replicas: i64 },
 }
 
+/// How a request is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// With the digest of a script.
+    Digest,
+    /// Without a script.
+    Plain,
+    /// With the text of a script, after `NOSCRIPT`.
+    Text,
+}
+
 /// A request on its way.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
@@ -93,6 +113,7 @@ pub(super) struct Request {
     pub(super) giver: Option<OwnerName>,
     /// The requested lease, in milliseconds.
     pub(super) lease_ms: i64,
+    pub(super) form: Form,
 }
 
 /// The name of a key.
@@ -132,6 +153,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
         with: None,
         giver: None,
         lease_ms: 0,
+        form: Form::Plain,
     };
     let Value::Array(words) = request else {
         panic!("a request is an array, not {request:?}");
@@ -172,6 +194,8 @@ fn read(request: Value<'_>, len: usize) -> Request {
         }
         b"EVAL" | b"EVALSHA" => {
             let script = next();
+            let is_digest = script.len() == ACQUIRE.sha.len();
+            asked.form = if is_digest { Form::Digest } else { Form::Text };
             let keys: usize = number(next());
             let lock = next();
             let mut second = None;
@@ -242,12 +266,14 @@ pub(super) fn code(reply: &[u8]) -> Option<i64> {
     core::str::from_utf8(line).ok()?.parse().ok()
 }
 
-/// The label of a redirect or of another error of a cluster.
+/// The label of an error with which a node refuses to execute a request.
 pub(super) fn refusal(reply: &[u8]) -> Option<&'static str> {
-    let known: [(&[u8], _); 4] = [
+    let known: [(&[u8], _); 6] = [
         (b"-ASK ", ASKED_THERE),
         (b"-CLUSTERDOWN ", "cluster down"),
         (b"-MOVED ", MOVED),
+        (b"-NOPERM ", FORBIDDEN),
+        (b"-NOSCRIPT ", NO_SCRIPT),
         (b"-TRYAGAIN ", TRY_AGAIN),
     ];
     let found = known.iter().find(|(start, _)| reply.starts_with(start));

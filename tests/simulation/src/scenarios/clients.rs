@@ -236,6 +236,8 @@ fn cut_anywhere() -> Plan {
         slow_one_in: 5,
         longest: ms(20),
         cut_one_in: 1,
+        break_one_in: 0,
+        error_one_in: 0,
     });
     let (mut at, mut strikes) = (ms(100), 0);
     for round in 0..6 {

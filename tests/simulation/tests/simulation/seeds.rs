@@ -44,6 +44,15 @@ fn i18_locks_go_with_their_slots_through_a_cluster() {
     assert_not_vacuous(Profile::Cluster, &sum, count);
 }
 
+/// Nodes forbid commands and answer with errors, and late commands overtake their releases.
+#[test]
+fn i18_nodes_may_refuse_commands() {
+    let seeds = seeds(700_000, SEEDS);
+    let count = seeds.end - seeds.start;
+    let sum = sweep(seeds, |seed| Profile::Restricted.plan(seed));
+    assert_not_vacuous(Profile::Restricted, &sum, count);
+}
+
 /// If a grant counts only when enough replicas have the lock, no failover makes two holders.
 #[test]
 fn i18_replicas_take_the_place_of_nodes() {
