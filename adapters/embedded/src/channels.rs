@@ -4,23 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::session::{ConnectionId, Peer};
-
-/// A channel. The channels of hash slots (`SSUBSCRIBE`) are separate from the others, even if they have the same names.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Channel {
-    pub(crate) scope: Scope,
-    pub(crate) name: Bytes,
-}
-
-/// Which nodes of a cluster get a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Scope {
-    /// All nodes (`PUBLISH`).
-    Everywhere,
-    /// Those that have the hash slot of the channel (`SPUBLISH`).
-    Slot,
-}
+use crate::session::{Channel, ConnectionId, Peer};
 
 /// All channels with subscribers. They are the same for all databases, as in Redis.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -11,57 +11,11 @@ mod server;
 
 use bytes::Bytes;
 
-use crate::node::Node;
-use crate::reply::{CommandResult, Failure, Response};
+use crate::call::Call;
+use crate::reply::{CommandResult, Failure};
 use crate::script;
-use crate::session::{ConnectionId, Peer};
-use crate::store::Key;
-use crate::time::ServerTime;
 
 pub(crate) use pubsub::left;
-
-/// The state that a command can use.
-pub(crate) struct Call<'n> {
-    /// `ASKING` came before this command.
-    pub(crate) asking: bool,
-    /// A script has sent this command.
-    pub(crate) in_script: bool,
-    /// Its sessions do not include that of the caller.
-    pub(crate) node: &'n mut Node,
-    pub(crate) now: ServerTime,
-    pub(crate) session: &'n mut Peer,
-}
-
-impl Call<'_> {
-    /// A key in the database that the connection has selected.
-    pub(crate) fn key(&self, name: &Bytes) -> Key {
-        Key::new(self.session.database, name)
-    }
-
-    /// Writes a message to a connection, after its other replies. Closes a connection that does not read its messages, as
-    /// Redis does (`client-output-buffer-limit pubsub`).
-    pub(crate) fn push(&mut self, to: ConnectionId, message: &Response) {
-        if to == self.session.id {
-            message.encode(&mut self.session.pushed, self.session.protocol);
-            return;
-        }
-        let Some(session) = self.node.sessions.get_mut(&to) else {
-            return;
-        };
-        message.encode(&mut session.pushed, session.protocol);
-        self.node.told.insert(to);
-        if session.pushed.len() > self.node.config.limits.output {
-            self.end(to);
-        }
-    }
-
-    pub(crate) fn end(&mut self, other: ConnectionId) {
-        if let Some(session) = self.node.sessions.remove(&other) {
-            self.node.channels.forget(&session);
-            self.node.closed.push_back(other);
-        }
-    }
-}
 
 struct CommandSpec {
     name: &'static str,
@@ -215,15 +169,6 @@ fn run(
         (Handler::Two(run), [one, two]) => run(call, one, two),
         (Handler::TwoOrMore(run), [one, two, rest @ ..]) => run(call, one, two, rest),
         _ => Err(Failure::arity(name)),
-    }
-}
-
-/// Whether these are valid options of a flush: `SYNC`, `ASYNC` or none. They make no difference here.
-pub(crate) fn is_flush_mode(arguments: &[Bytes]) -> bool {
-    match arguments {
-        [] => true,
-        [mode] => mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"),
-        _ => false,
     }
 }
 

@@ -4,12 +4,11 @@
 use bytes::Bytes;
 use quorlock_core::server::HashSlot;
 
-use crate::channels::Scope;
 use crate::cluster::ClusterView;
 use crate::command::left;
 use crate::node::Node;
 use crate::replicas::{Offset, ReplicaProgress};
-use crate::session::ConnectionId;
+use crate::session::{ConnectionId, Scope};
 use crate::store::{Data, Expiry, Key, Store};
 use crate::time::ServerTime;
 

@@ -33,12 +33,14 @@
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
 //! * The default [`ServerLimits`] are lower than those of a server.
 
+mod call;
 mod channels;
 mod cluster;
 mod command;
 mod config;
 mod glob;
 mod host;
+mod input;
 mod memory;
 mod node;
 mod outbox;
@@ -56,8 +58,9 @@ mod trial;
 pub use cluster::ClusterView;
 pub use config::{Incarnation, ServerConfig, ServerLimits};
 pub use host::{KeyValue, Snapshot};
+pub use input::Progress;
 pub use memory::{CallError, MemoryConnection, MemoryNode};
-pub use node::{Node, Progress, StoredKeys, TooManyConnections};
+pub use node::{Node, StoredKeys, TooManyConnections};
 pub use replicas::Offset;
 pub use server::Server;
 pub use session::ConnectionId;

@@ -8,7 +8,8 @@ use bytes::BytesMut;
 use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, encode};
 
 use crate::config::ServerConfig;
-use crate::node::{Node, Progress, TooManyConnections};
+use crate::input::Progress;
+use crate::node::{Node, TooManyConnections};
 use crate::outbox::lock;
 use crate::session::ConnectionId;
 use crate::time::ServerTime;

@@ -2,17 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::{BufMut, BytesMut};
-use quorlock_resp::encode;
+use bytes::BytesMut;
 
 use crate::channels::Channels;
 use crate::cluster::ClusterView;
-use crate::command::{self, Call};
 use crate::config::ServerConfig;
 use crate::replicas::{PendingWait, ReplicaProgress};
-use crate::reply::Response;
-use crate::request::Bounds;
-use crate::script::Loaded;
 use crate::session::{ConnectionId, Peer};
 use crate::store::Store;
 use crate::time::ServerTime;
@@ -50,7 +45,8 @@ pub struct Node {
     pub(crate) config: ServerConfig,
     next_id: ConnectionId,
     pub(crate) replication: ReplicaProgress,
-    pub(crate) scripts: Loaded,
+    /// The digests of the scripts that were loaded.
+    pub(crate) scripts: BTreeSet<&'static str>,
     /// Boxed, because each session is taken out of the map while it is served.
     pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
     pub(crate) started: ServerTime,
@@ -66,18 +62,6 @@ pub enum StoredKeys {
     Kept,
     /// The node loses them, like a server that writes nothing to its disk.
     Lost,
-}
-
-/// Why [`Node::handle_input`] has returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// The output has reached [`ServerLimits::output`](crate::ServerLimits::output). Take it and call again; more input is not
-    /// needed.
-    Full,
-    /// All complete requests are answered.
-    Idle,
-    /// The connection waits for replicas, because of `WAIT`. See [`Node::poll_ready`].
-    Waiting,
 }
 
 /// The node has as many connections as its limit allows.
@@ -102,7 +86,7 @@ impl Node {
             cluster: None,
             next_id: ConnectionId(1),
             replication: ReplicaProgress::InSync(config.replicas),
-            scripts: Loaded::new(),
+            scripts: BTreeSet::new(),
             sessions: BTreeMap::new(),
             started: now,
             store: Store::new(config.limits),
@@ -154,33 +138,6 @@ impl Node {
         }
     }
 
-    /// Answers the complete requests at the front of `input`, removes them, and appends the replies to `output`. An
-    /// incomplete request stays in `input`, and the caller must only append to it.
-    ///
-    /// `now` may be earlier than in the call before. If the connection is closed, its input is dropped.
-    pub fn handle_input(
-        &mut self,
-        now: ServerTime,
-        connection: ConnectionId,
-        input: &mut BytesMut,
-        output: &mut BytesMut,
-    ) -> Progress {
-        // The session is not in the map while it is served, because a command may change all others.
-        let Some(mut session) = self.sessions.remove(&connection) else {
-            input.clear();
-            return Progress::Idle;
-        };
-        let progress = self.serve(now, &mut session, input, output);
-        if session.closing {
-            input.clear();
-            self.channels.forget(&session);
-            self.closed.push_back(connection);
-        } else {
-            self.sessions.insert(connection, session);
-        }
-        progress
-    }
-
     /// The next connection that the node has closed: after `QUIT`, a protocol error, or `CLIENT KILL` by another client. The
     /// caller writes the remaining output, and then closes the socket. It need not call `disconnect`.
     pub fn poll_closed(&mut self) -> Option<ConnectionId> {
@@ -226,59 +183,5 @@ impl Node {
     pub(crate) fn waits(&self) -> impl Iterator<Item = (ConnectionId, PendingWait)> {
         let sessions = self.sessions.iter();
         sessions.filter_map(|(id, session)| Some((*id, session.waiting?)))
-    }
-
-    fn serve(
-        &mut self,
-        now: ServerTime,
-        session: &mut Peer,
-        input: &mut BytesMut,
-        output: &mut BytesMut,
-    ) -> Progress {
-        let limits = self.config.limits;
-        // messages from other connections come before the next reply
-        output.put(&mut session.pushed);
-        while !session.closing {
-            if output.len() >= limits.output {
-                return Progress::Full;
-            }
-            if let Some(wait) = session.waiting {
-                let Some(heard) = self.replication.answer(wait, now) else {
-                    return Progress::Waiting;
-                };
-                session.waiting = None;
-                Response::from(heard).encode(output, session.protocol);
-            }
-            let bounds = Bounds {
-                limits,
-                authenticated: session.authenticated,
-            };
-            let outcome = match session.parser.next(input, bounds) {
-                Ok(None) => break,
-                Ok(Some(request)) => {
-                    let mut call = Call {
-                        asking: core::mem::take(&mut session.asking),
-                        in_script: false,
-                        node: self,
-                        now,
-                        session,
-                    };
-                    command::execute(&mut call, &request)
-                }
-                Err(failure) => {
-                    session.closing = true;
-                    Err(failure)
-                }
-            };
-            self.count_change();
-            session.seen = self.replication.written();
-            match outcome {
-                Ok(answer) => answer.encode(output, session.protocol),
-                Err(failure) => encode::error(output, failure.text()),
-            }
-            // messages that the command has sent to its own connection
-            output.put(&mut session.pushed);
-        }
-        Progress::Idle
     }
 }

@@ -4,17 +4,15 @@
 //! Each function does the same as its script, but only with arguments of the form that `quorlock-core` writes. The
 //! differential test of `quorlock-tests` compares them on real servers.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use quorlock_core::FencingToken;
 use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
 
-use crate::command::{self, Call, is_flush_mode};
+use crate::call::Call;
 use crate::reply::{CommandResult, Failure, Response};
-use crate::request::integer;
+use crate::request::{integer, is_flush_mode};
 
 /// A script, and the Rust function for it.
 type Program = (&'static Script, fn(&mut Run<'_, '_>) -> CommandResult);
@@ -29,9 +27,6 @@ const PROGRAMS: [Program; 8] = [
     (&RELEASE, release),
     (&RELEASE_FAIR, release_fair),
 ];
-
-/// The digests of the scripts that were loaded.
-pub(crate) type Loaded = BTreeSet<&'static str>;
 
 /// `EVAL text keys [key ..] [argument ..]`: loads and runs a script.
 pub(crate) fn eval(
@@ -174,7 +169,7 @@ impl<'r, 'n> Run<'r, 'n> {
 
     fn redis(&mut self, words: &[&[u8]]) -> CommandResult {
         let words: Vec<Bytes> = words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        command::execute(self.call, &words)
+        (self.call.execute)(self.call, &words)
     }
 
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Failure> {

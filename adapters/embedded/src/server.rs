@@ -12,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::config::ServerConfig;
 use crate::host::KeyValue;
-use crate::node::{Node, Progress, TooManyConnections};
+use crate::input::Progress;
+use crate::node::{Node, TooManyConnections};
 use crate::outbox::{Outbox, lock};
 use crate::session::ConnectionId;
 use crate::time::ServerTime;

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use quorlock_resp::Protocol;
 
-use crate::channels::Channel;
 use crate::replicas::{Offset, PendingWait};
 use crate::reply::Failure;
 use crate::request::Parser;
@@ -22,6 +21,22 @@ impl fmt::Display for ConnectionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
+}
+
+/// A channel. The channels of hash slots (`SSUBSCRIBE`) are separate from the others, even if they have the same names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Channel {
+    pub(crate) scope: Scope,
+    pub(crate) name: Bytes,
+}
+
+/// Which nodes of a cluster get a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Scope {
+    /// All nodes (`PUBLISH`).
+    Everywhere,
+    /// Those that have the hash slot of the channel (`SPUBLISH`).
+    Slot,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -418,7 +418,12 @@ fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<
 
 #[test]
 fn files_do_not_import_each_other() {
-    for package in ["core", "adapters/driver", "adapters/cli"] {
+    for package in [
+        "core",
+        "adapters/driver",
+        "adapters/cli",
+        "adapters/embedded",
+    ] {
         let modules = modules(&root().join(package));
         let mut left: BTreeMap<_, _> = modules
             .keys()

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorlock_resp::Protocol;
 
-use super::Call;
+use crate::call::Call;
 use crate::reply::{CommandResult, Failure, Response, quote};
 use crate::request::integer;
 use crate::session::ConnectionId;

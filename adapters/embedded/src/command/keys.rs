@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 
-use super::{Call, is_flush_mode};
+use crate::call::Call;
 use crate::glob;
 use crate::reply::{CommandResult, Failure, Response};
-use crate::request::integer;
+use crate::request::{integer, is_flush_mode};
 use crate::store::{Data, Expiry, ListEnd};
 use crate::time::ServerTime;
 

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorlock_resp::Protocol;
 
-use super::Call;
-use crate::channels::{Channel, Scope};
+use crate::call::Call;
 use crate::reply::{CommandResult, Failure, Response};
-use crate::session::Peer;
+use crate::session::{Channel, Peer, Scope};
 
 /// `SUBSCRIBE channel [channel ..]`: answers with a push for each channel, which contains the number of subscriptions of
 /// this connection.

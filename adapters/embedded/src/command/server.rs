@@ -6,8 +6,8 @@ use core::time::Duration;
 use bytes::Bytes;
 use quorlock_core::Endpoint;
 
-use super::Call;
 use super::connection::REDIS_VERSION;
+use crate::call::Call;
 use crate::cluster::Subject;
 use crate::replicas::PendingWait;
 use crate::reply::{CommandResult, Failure, Response};
