@@ -417,6 +417,22 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
     ))
 }
 
+/// The captures of the pattern in `arm.lua`: `^(%u):(%w+):(%d+):?(%d*)$`.
+fn armed_fields(stored: &[u8]) -> Option<(&str, &str, &str, &str)> {
+    let mut fields = core::str::from_utf8(stored).ok()?.splitn(4, ':');
+    let (state, run_id, ttl) = (fields.next()?, fields.next()?, fields.next()?);
+    let since = fields.next().unwrap_or_default();
+    let fits = matches!(state.as_bytes(), [b'A'..=b'Z'])
+        && !run_id.is_empty()
+        && run_id.bytes().all(|it| it.is_ascii_alphanumeric())
+        && !ttl.is_empty()
+        && ttl
+            .bytes()
+            .chain(since.bytes())
+            .all(|it| it.is_ascii_digit());
+    fits.then_some((state, run_id, ttl, since))
+}
+
 /// Arms the node, unless it may have forgotten a lock. The key of an armed node contains `A:<run id>:<longest lease>`.
 /// During a quarantine, it contains `Q:<run id>:<longest lease>:<start in µs>`.
 fn arm(run: &mut Run<'_, '_>) -> CommandResult {
@@ -432,17 +448,13 @@ fn arm(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.granted());
     }
     let stored = stored.unwrap_or_default();
-    let parts: Vec<&[u8]> = stored.split(|byte| *byte == b':').collect();
-    let (same_run, other_ttl, since) = match *parts {
-        [b"A", stored_id, ttl] => (stored_id == run_id, ttl, None),
-        [b"Q", stored_id, ttl, since] => (stored_id == run_id, ttl, integer(since)),
-        _ => (false, &b""[..], None),
-    };
-    if let Some(other) = integer(other_ttl).filter(|_| other_ttl != max_ttl) {
-        return Ok(run.answer((-2, other)));
+    let (state, stored_id, ttl, since) = armed_fields(&stored).unwrap_or_default();
+    if !ttl.is_empty() && ttl != max_ttl {
+        return Ok(run.answer((-2, ttl.parse().unwrap_or(i64::MAX))));
     }
     let whole = run.number(2)?.saturating_mul(1_000);
-    let since = since.filter(|since| same_run && (0..=us).contains(since));
+    let since = since.parse::<i64>().ok();
+    let since = since.filter(|since| state == "Q" && stored_id == run_id && *since <= us);
     let left = whole - since.map_or(0, |since| us - since);
     if left <= 0 && since.is_some() {
         run.redis(&[b"SET", key, &armed])?;

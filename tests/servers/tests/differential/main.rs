@@ -31,16 +31,19 @@ mod scripts;
 
 use std::env;
 
+use commands::command;
 use connections::Sessions;
 use coverage::Coverage;
 use fastrand::Rng;
 use pair::Pair;
+use quorlock_core::server::script::ARM;
 use quorlock_tests::servers::Options;
 use quorlock_tests::{on_each_make, turn};
 use scene::{Scene, compare_keys, next_time};
 
 on_each_make!(
     newest protocol: commands_and_scripts_do_the_same_to_the_keys,
+    odd_values_of_the_armed_key_are_read_the_same,
     queues_behave_the_same,
     connections_begin_and_end_the_same,
     broken_requests_are_refused_the_same,
@@ -72,6 +75,34 @@ fn commands_and_scripts_do_the_same_to_the_keys(plain: &Options) {
     }
     println!("{done} commands");
     coverage.check(done);
+}
+
+/// No script writes most of these values, but an administrator may.
+fn odd_values_of_the_armed_key_are_read_the_same(plain: &Options) {
+    let _turn = turn::take();
+    let pair = Pair::start(plain, None);
+    let (mut client, now) = (pair.connect(), pair.now());
+    let recent = format!(":{}", now.as_micros() - 1_000);
+    let future = ":99999999999999999999";
+    let ends = [
+        "", ":", ":0", ":007", ":-1", ":+1", ":x", ":1:", &recent, future,
+    ];
+    for state in ["A", "Q", "X", "q", "QQ", ""] {
+        for run in ["f00d", "Z", "f-d", ""] {
+            for lease in ["40", "5", "040", "0", "-5", "+5", "5x", ""] {
+                for end in ends {
+                    let value = format!("{state}:{run}:{lease}{end}");
+                    let arm = [ARM.text, "1", "armed", "f00d", "40"];
+                    let commands = [
+                        command("SET", ["armed".into(), value.into()]),
+                        command("EVAL", arm.map(Into::into)),
+                        command("GET", ["armed".into()]),
+                    ];
+                    client.run(&commands, now);
+                }
+            }
+        }
+    }
 }
 
 fn queues_behave_the_same(plain: &Options) {
