@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::time::Duration;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 
 use bytes::Bytes;
@@ -157,19 +157,21 @@ impl Observer {
         KeyLine { key, holding }
     }
 
-    /// Asks for the names and addresses of the clients that hold these locks, unless it knows them.
+    /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the
+    /// holders of other locks.
     pub(crate) async fn find_holders(&mut self, locks: impl IntoIterator<Item = &LockStatus>) {
-        let ids = locks.into_iter().filter_map(client_id);
-        let new: Vec<_> = ids.filter(|id| !self.names.contains_key(id)).collect();
-        if new.is_empty() {
+        let ids: HashSet<_> = locks.into_iter().filter_map(client_id).collect();
+        if ids.iter().all(|id| self.names.contains_key(id)) {
             return;
         }
+        // `watch` would collect names without end, and the nodes list all connected clients again
+        self.names.retain(|id, _| ids.contains(id));
         for (_, answer) in self.ask_all(clients).await {
             let Ok(known) = answer else { continue };
             let known = known.into_iter().map(|(id, name)| (id, Some(name)));
             self.names.extend(known);
             // remembers the clients that are gone, so that it does not ask for them again
-            for id in &new {
+            for id in &ids {
                 self.names.entry(id.clone()).or_default();
             }
         }

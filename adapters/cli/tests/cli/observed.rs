@@ -196,6 +196,28 @@ fn a_new_holder_with_the_same_name_is_a_change() {
     assert_eq!(digits.collect::<Vec<_>>(), ["a", "b"]);
 }
 
+/// Otherwise the memory of a long `watch` grows with each new holder.
+#[test]
+fn the_name_of_a_former_holder_that_is_gone_is_forgotten() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let first = hold_as(&fleet[0], "billing", "a");
+    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &["key"]));
+    thread::sleep(Duration::from_secs(1));
+    drop(first);
+    let mut second = hold_as(&fleet[0], "orders", "b");
+    thread::sleep(Duration::from_secs(1));
+    second.order(&["SET", "key", &format!("{}-{:016}", "a".repeat(32), 1)]);
+    thread::sleep(Duration::from_secs(1));
+    watch.signal(Signal::INT);
+    let told = watch.finish().stdout;
+    let holders = told.lines().map(|line| line.split(' ').nth(3).unwrap());
+    assert_eq!(
+        holders.collect::<Vec<_>>(),
+        ["billing", "orders", "aaaaaaaa"]
+    );
+}
+
 #[test]
 fn new_holders_are_named_after_the_password_has_changed() {
     let _turn = turn::take();
