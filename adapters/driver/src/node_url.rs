@@ -345,6 +345,9 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
     if !path.starts_with('/') {
         return Err(UrlFault::PathRelative);
     }
+    if path.contains(",/") || path.contains(" /") {
+        return Err(UrlFault::List);
+    }
     if ["&db=", "&pass=", "&user="]
         .iter()
         .any(|it| path.contains(it))

@@ -43,6 +43,11 @@ fn addresses_and_names() {
             Address::Unix("/run/r.sock".into()),
             "/run/r.sock",
         ),
+        (
+            "/a,b c%2C/d",
+            Address::Unix("/a,b c,/d".into()),
+            "/a,b c,/d",
+        ),
         ("unix:///a%20b?db=7", Address::Unix("/a b".into()), "/a b/7"),
         // with white space, as people paste them
         (
@@ -138,6 +143,9 @@ fn bad_urls_are_named_and_passwords_are_not() {
         ("redis://user:@h", "a user name but no password"),
         ("redis://h#part", "a name or an IP address"),
         ("redis://a b", "several nodes"),
+        ("/a.sock,/b.sock", "several nodes"),
+        ("/a.sock /b.sock", "several nodes"),
+        ("unix:///a.sock, /b.sock?pass=secret", "several nodes"),
         ("redis://:secret@a:1,redis://:secret@b:2", "several nodes"),
         ("a:1 rediss://u:secret@b:2/3", "several nodes"),
         ("unix:///s?pass=secret,redis://:secret@b", "several nodes"),
