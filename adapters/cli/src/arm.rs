@@ -98,7 +98,8 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
 /// Sends the same script as a client does when it connects. Clients never set `bootstrap`.
 async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
     let (max_ttl, bootstrap) = (args.nodes.max_ttl, args.bootstrap);
-    let mut connection = AdminConnection::open(node, args.nodes.accept_eviction, args.wait).await?;
+    let mut connection =
+        AdminConnection::open(node, args.nodes.accept_eviction, args.wait, args.wait).await?;
     let info = connection.info();
     let Some(run_id) = info.run_id else {
         let error = match &info.refusal {

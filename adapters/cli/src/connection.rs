@@ -24,7 +24,7 @@ pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     session: Session<()>,
     opened: Monotonic,
-    /// How long the node may take to accept the connection, and to answer each command.
+    /// How long the node may take to answer each command.
     patience: Duration,
 }
 
@@ -35,17 +35,18 @@ async fn within<T>(patience: Duration, work: impl Future<Output = io::Result<T>>
 }
 
 impl AdminConnection {
-    /// Connects and does the handshake.
+    /// Connects within `connect_timeout`, and does the handshake.
     ///
     /// # Errors
     /// The node can't be reached, or refuses the client.
     pub(crate) async fn open(
         url: NodeUrl,
         accept_eviction: bool,
+        connect_timeout: Duration,
         patience: Duration,
     ) -> io::Result<Self> {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
-        let stream = within(patience, url.target().connect(&runtime)).await?;
+        let stream = within(connect_timeout, url.target().connect(&runtime)).await?;
         let mut config = url.into_config();
         config.accept_eviction = accept_eviction;
         let mut connection = Self {

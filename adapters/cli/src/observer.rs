@@ -29,6 +29,8 @@ pub(crate) struct Observer {
     urls: Vec<NodeUrl>,
     password: Option<PasswordFile>,
     accept_eviction: bool,
+    /// Longer than `patience`, because it includes the wait for sentinels that are frozen.
+    connect_timeout: Duration,
     patience: Duration,
     /// The name and address of each known client, by the first digits of its owners.
     names: HashMap<String, Option<String>>,
@@ -134,6 +136,7 @@ impl Observer {
             urls: group.nodes(&args.nodes)?,
             password: PasswordFile::of(&args.nodes),
             accept_eviction: args.nodes.accept_eviction,
+            connect_timeout: timing.connect_timeout,
             patience,
             names: HashMap::new(),
         })
@@ -201,7 +204,13 @@ impl Observer {
             // the password may have changed since the command has started
             url.set_credentials(file.read()?);
         }
-        AdminConnection::open(url, self.accept_eviction, self.patience).await
+        AdminConnection::open(
+            url,
+            self.accept_eviction,
+            self.connect_timeout,
+            self.patience,
+        )
+        .await
     }
 
     /// The URL of the node with this name. A cluster has more nodes than those on the command line.

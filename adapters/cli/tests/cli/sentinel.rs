@@ -60,3 +60,13 @@ fn a_frozen_sentinel_does_not_hide_the_locks() {
         assert_eq!(listed.code(), 0, "{url}: {}", listed.stderr);
     }
 }
+
+#[test]
+fn one_sentinel_of_three_is_enough_for_the_list() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    watched.sentinels[0].pause();
+    watched.sentinels[1].pause();
+    let listed = outcome(quorlock_on("list", &[watched.url()], &[]));
+    assert_eq!(listed.code(), 0, "{}", listed.stderr);
+}
