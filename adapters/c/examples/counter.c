@@ -151,7 +151,7 @@ int main(int argc, char **argv) {
             held_until = now() + hold;
             continue;
         case QUORLOCK_LOST:
-            printf("lost %.6fms before the end of its validity\n", ((double)next.at - (double)now()) / 1e6);
+            printf("lost %.6fms before the end of its validity\n", next.at ? ((double)next.at - (double)now()) / 1e6 : 0);
             fflush(stdout);
             held_until = UINT64_MAX;
             asked = now();

@@ -4,6 +4,7 @@ use core::slice;
 use core::str::Utf8Error;
 use core::time::Duration;
 
+use quorlock_core::event::LeaseLostCause;
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
     NodeConfig, NodeId, Output, Ttl, Wait,
@@ -159,7 +160,13 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
             },
             Event::AcquireFailed(it) => news(What::AcquireFailed, it.lock),
             Event::Lost(it) => COutput {
-                at: it.valid_until.as_nanos(),
+                at: match it.cause {
+                    LeaseLostCause::Expired => it.valid_until.as_nanos(),
+                    // another client may hold the lock already
+                    LeaseLostCause::ClockWentBack
+                    | LeaseLostCause::KeyMissing
+                    | LeaseLostCause::Overtaken => 0,
+                },
                 ..news(What::Lost, it.lock)
             },
             Event::Released(it) => news(What::Released, it.lock),
@@ -277,6 +284,8 @@ extern "C" fn quorlock_timeout(client: &mut CoreClient, now: u64) {
 mod tests {
     use core::ptr::null;
 
+    use quorlock_embedded::{SocketEvent, Sockets};
+
     use super::*;
 
     static RANDOM: [u8; 24] = *b"drawn by a child of five";
@@ -286,6 +295,58 @@ mod tests {
         // SAFETY: one name, and 24 bytes
         let client = unsafe { quorlock_new(&raw const name, 1, &raw const RANDOM, 0) };
         client.expect("a client")
+    }
+
+    fn acquire(client: &mut CoreClient, key: &[u8]) -> u64 {
+        // SAFETY: a key of this length
+        unsafe { quorlock_acquire(client, 0, key.as_ptr(), key.len(), 9_000, NONE) }
+    }
+
+    /// Runs the loop until something happens to a lock, or the client is closed.
+    fn next_event(client: &mut CoreClient, sockets: &mut Sockets) -> COutput {
+        loop {
+            let next = quorlock_poll(client);
+            let conn = Conn::from_bits(next.conn);
+            match next.what {
+                What::Connect => sockets.connect(conn),
+                What::Disconnect => sockets.close(conn),
+                What::Write => client.write(conn, |it| sockets.write(conn, it)).unwrap(),
+                What::Sleep => {
+                    for (conn, news) in sockets.wait(Some(time(next.at))) {
+                        let now = sockets.now();
+                        match news {
+                            SocketEvent::Closed(why) => client.handle_disconnected(now, conn, &why),
+                            SocketEvent::Connected => client.handle_connected(now, conn),
+                            SocketEvent::Received(bytes) => client.handle_input(now, conn, &bytes),
+                            SocketEvent::Writable => client.handle_writable(conn),
+                        }
+                    }
+                    client.handle_timeout(sockets.now());
+                }
+                What::Other => {}
+                _ => return next,
+            }
+        }
+    }
+
+    /// Another client may hold the lock already, so the holder must not work on until the end of the validity.
+    #[test]
+    fn a_lock_whose_key_is_gone_has_no_time_left() {
+        let delete = &b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"[..];
+        let replace = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nother\r\n";
+        for command in [delete, replace] {
+            let (mut client, mut sockets) = (client(), Sockets::new(1));
+            acquire(&mut client, b"a");
+            let acquired = next_event(&mut client, &mut sockets);
+            assert!(matches!(acquired.what, What::Acquired), "{acquired:?}");
+            let other = Conn::from_bits(1 << 32);
+            sockets.connect(other);
+            sockets.write(other, command).unwrap();
+            let lost = next_event(&mut client, &mut sockets);
+            assert!(matches!(lost.what, What::Lost), "{lost:?}");
+            let left = time(lost.at).duration_since(sockets.now());
+            assert_eq!(left, Duration::ZERO);
+        }
     }
 
     #[test]
