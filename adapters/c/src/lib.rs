@@ -153,6 +153,8 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
         // this output is optional
         Output::Probe(_) => next,
         Output::Event(event) => match event {
+            // the caller has released the lock or closed the client since the grant
+            Event::Acquired(it) if !client.is_granted(it.lock) => next,
             Event::Acquired(it) => COutput {
                 token: it.token.map_or(0, quorlock_core::FencingToken::get),
                 at: it.valid_until.as_nanos(),
@@ -346,6 +348,26 @@ mod tests {
             assert!(matches!(lost.what, What::Lost), "{lost:?}");
             let left = time(lost.at).duration_since(sockets.now());
             assert_eq!(left, Duration::ZERO);
+        }
+    }
+
+    /// The nodes grant two locks at once, and the caller gives up the second while it handles the first.
+    #[test]
+    fn a_lock_that_was_given_up_is_not_reported_as_held() {
+        for closes in [true, false] {
+            let (mut client, mut sockets) = (client(), Sockets::new(1));
+            let locks = [b"a", b"b"].map(|key| acquire(&mut client, key));
+            let first = next_event(&mut client, &mut sockets);
+            assert!(matches!(first.what, What::Acquired), "{first:?}");
+            let second = locks.into_iter().find(|lock| *lock != first.lock).unwrap();
+            let now = sockets.now().as_nanos();
+            if closes {
+                quorlock_close(&mut client, now, 1_000);
+            } else {
+                assert_eq!(quorlock_release(&mut client, now, second), 0);
+            }
+            let next = next_event(&mut client, &mut sockets);
+            assert!(matches!(next.what, What::Released), "{next:?}");
         }
     }
 

@@ -201,6 +201,12 @@ impl CoreClient {
         self.locks.is_queued(lock)
     }
 
+    /// See [`Locks::is_granted`].
+    #[must_use]
+    pub fn is_granted(&self, lock: LockId) -> bool {
+        self.locks.is_granted(lock)
+    }
+
     /// See [`Locks::holds_any`].
     #[must_use]
     pub fn holds_any(&self, keys: &Keys) -> bool {

@@ -472,6 +472,13 @@ impl Locks {
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
+    /// Whether a lock was granted and the caller has not ended it since. It may be lost. If you end a lock or close the client
+    /// before you have polled its `Acquired`, that event still comes, and this returns false.
+    #[must_use]
+    pub fn is_granted(&self, lock: LockId) -> bool {
+        self.table.get(lock.0).lease.is_some()
+    }
+
     /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, nor a single try or an adoption
     /// that has overtaken a waiter of this client.
     #[must_use]
