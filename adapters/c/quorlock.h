@@ -41,7 +41,7 @@ struct quorlock_output {
     uint64_t at;    /* UINT64_MAX: never */
 };
 
-/* Creates a client for `count` nodes. The names appear in errors. `random` must be 24 new random bytes: clients with the
+/* Creates a client for `count` nodes. Their names must differ. `random` must be 24 new random bytes: clients with the
  * same bytes could hold a lock at the same time. Returns NULL if the configuration is not valid. */
 struct quorlock *quorlock_new(const char *const *names, size_t count, const uint8_t random[24], uint64_t now);
 void quorlock_free(struct quorlock *client);
@@ -65,7 +65,9 @@ int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 
 /* Passes the bytes for a connection to `sink` until none is left. `sink` returns how many bytes it has written, 0 if the
- * socket is full, or a negative number if it has failed. quorlock_write returns that negative number, or 0. */
+ * socket is full, or a negative number if it has failed. quorlock_write returns that negative number, or 0. After a full
+ * socket, call quorlock_writable when it has room again. After a failure, call quorlock_disconnected, but only when
+ * quorlock_write has returned: `sink` must not call any function of this client. */
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 

@@ -86,7 +86,7 @@ static void hear(struct quorlock *client, int node) {
     }
 }
 
-/* Adds `step` to the number in the file, and returns the old number. */
+/* Writes `number` to the file unless it is negative, and returns the old number. */
 static long add(const char *path, long number) {
     FILE *file = fopen(path, "r");
     long old = 0;
