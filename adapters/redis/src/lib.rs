@@ -161,14 +161,7 @@ impl<C: Connection> Commands<C> {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
             let mut values = values.await.map_err(io::Error::other)?.into_iter();
-            let info = values
-                .next_back()
-                .and_then(|it| from_redis_value::<InfoDict>(it).ok());
-            if let Some(now) = info.and_then(|info| info.get::<String>("run_id"))
-                && *run_id.get_or_init(|| now.clone()) != now
-            {
-                return Err(io::Error::other("the server has restarted"));
-            }
+            check_run_id(&run_id, values.next_back().unwrap_or(redis::Value::Nil))?;
             let mut answers = BytesMut::new();
             for is_sent in are_sent {
                 if is_sent {
@@ -221,6 +214,22 @@ impl<C: Connection> Stream for Commands<C> {
             cx.waker().wake_by_ref();
         }
         Poll::Ready(Ok(bytes.len()))
+    }
+}
+
+/// Fails unless the answer to `INFO server` has the run id that the stream has seen first. Passes if it has never seen one.
+fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> {
+    let now = match info.extract_error().map(from_redis_value::<InfoDict>) {
+        Ok(info) => info.ok().and_then(|info| info.get::<String>("run_id")),
+        // the server is busy, for example, and may have restarted before that
+        Err(error) if first.get().is_some() => return Err(io::Error::other(error)),
+        Err(_) => None,
+    };
+    match now {
+        Some(now) if *first.get_or_init(|| now.clone()) != now => {
+            Err(io::Error::other("the server has restarted"))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 
