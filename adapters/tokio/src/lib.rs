@@ -5,10 +5,8 @@
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
 use core::{future::poll_fn, net::SocketAddr, panic::AssertUnwindSafe};
-use std::panic::catch_unwind;
-use std::sync::Arc;
-use std::time::Instant;
-use std::{io, thread};
+use std::sync::{Arc, mpsc};
+use std::{io, panic::catch_unwind, thread, time::Instant};
 
 pub use quorlock_driver::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -39,17 +37,16 @@ impl TokioRuntime {
     /// # Errors
     /// The system has no thread or file descriptor left.
     pub fn on_own_thread() -> io::Result<Self> {
-        let runtime = runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let handle = runtime.handle().clone();
         let (sender, ended) = oneshot::channel();
+        let (start, started) = mpsc::channel::<runtime::Runtime>();
+        // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
         let thread = thread::Builder::new().name("quorlock".to_owned());
-        thread.spawn(move || runtime.block_on(ended))?;
-        Ok(Self {
-            handle,
-            thread: Some(Arc::new(sender)),
-        })
+        thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
+        let mut builder = runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build()?;
+        let (handle, thread) = (runtime.handle().clone(), Some(Arc::new(sender)));
+        start.send(runtime).map_err(io::Error::other)?;
+        Ok(Self { handle, thread })
     }
 
     /// The runtime of the calling task, without a thread of its own. If tasks of that runtime block or compute for long, the
