@@ -98,6 +98,7 @@ impl Runtime for TokioRuntime {
         Box::pin(TokioTimer {
             sleep: Box::pin(sleep_until(at.into())),
             looking: None,
+            runtime: self.clone(),
         })
     }
 
@@ -116,13 +117,14 @@ impl Runtime for TokioRuntime {
 struct TokioTimer {
     sleep: Pin<Box<Sleep>>,
     looking: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    runtime: TokioRuntime,
 }
 
 impl Future for TokioTimer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.sleep.deadline() <= time::Instant::now() {
+        if self.sleep.deadline().into_std() <= self.runtime.now() {
             let looking = self.looking.get_or_insert_with(|| Box::pin(yield_now()));
             ready!(looking.as_mut().poll(cx));
             self.looking = None;

@@ -1,10 +1,11 @@
 //! The runtime on its own thread, used from a task of another runtime.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::time::Duration;
 use std::env;
 use std::process::Command;
 
-use quorlock_tokio::TokioRuntime;
+use quorlock_tokio::{Runtime, TokioRuntime};
 
 /// The test runs itself again, in a process whose threads want more stack than any system has.
 #[tokio::test]
@@ -17,4 +18,14 @@ async fn no_thread_left_is_an_error() {
     let mut again = Command::new(env::current_exe().unwrap());
     again.args(["no_thread_left_is_an_error", "--test-threads=1"]);
     assert!(again.env(variable, too_much).status().unwrap().success());
+}
+
+/// `Guard::run` polls such a timer. If it fires again and again, the paused clock never advances, and the work never ends.
+#[tokio::test(start_paused = true)]
+async fn a_timer_ignores_the_paused_clock_of_its_caller() {
+    let runtime = TokioRuntime::on_own_thread().unwrap();
+    let timer = runtime.timer(runtime.now() + Duration::from_mins(10));
+    tokio::time::sleep(Duration::from_hours(1)).await;
+    let fired = tokio::time::timeout(Duration::from_secs(1), timer).await;
+    assert!(fired.is_err(), "the timer has fired ten minutes early");
 }
