@@ -32,6 +32,11 @@ async fn add(
     State(service): State<Service>,
     Path(account): Path<String>,
 ) -> Result<String, Failure> {
+    // a name such as `../a` would leave the directory, and `./a` would be the file of `a` under another lock
+    if !account.chars().all(|it| it.is_ascii_alphanumeric()) {
+        let words = "the name of an account may only have letters and digits";
+        return Err((StatusCode::BAD_REQUEST, words.to_owned()));
+    }
     let busy = |error: &dyn Error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string());
     let broken = |error: io::Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
     let file = service.directory.join(&account);

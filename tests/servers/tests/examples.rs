@@ -352,6 +352,8 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
             thread::sleep(Duration::from_millis(20));
         }
     }
+    // another name for the file of an account would have another lock
+    let alias = ask(ports[0], "POST", "/accounts/.%2Falias");
     thread::scope(|scope| {
         for caller in 0..20 {
             scope.spawn(move || {
@@ -379,4 +381,5 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
     for server in &servers {
         assert!(keys(server).is_empty());
     }
+    assert!(matches!(alias, Some((400, _))), "{alias:?}");
 }
