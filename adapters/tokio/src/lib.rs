@@ -27,8 +27,8 @@ pub fn builder() -> Builder {
 #[derive(Clone, Debug)]
 pub struct TokioRuntime {
     handle: Handle,
-    /// Dropping the last clone ends the thread.
-    thread: Option<Arc<oneshot::Sender<()>>>,
+    /// Its own thread, which ends when the last clone of the sender is dropped.
+    thread: Option<(thread::ThreadId, Arc<oneshot::Sender<()>>)>,
 }
 
 impl TokioRuntime {
@@ -41,10 +41,11 @@ impl TokioRuntime {
         let (start, started) = mpsc::channel::<runtime::Runtime>();
         // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
         let thread = thread::Builder::new().name("quorlock".to_owned());
-        thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
+        let thread = thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
         let mut builder = runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build()?;
-        let (handle, thread) = (runtime.handle().clone(), Some(Arc::new(sender)));
+        let handle = runtime.handle().clone();
+        let thread = Some((thread.thread().id(), Arc::new(sender)));
         start.send(runtime).map_err(io::Error::other)?;
         Ok(Self { handle, thread })
     }
@@ -126,12 +127,20 @@ impl Future for TokioTimer {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
             let looking = self.looking.get_or_insert_with(|| Box::pin(yield_now()));
-            ready!(looking.as_mut().poll(cx));
+            if looking.as_mut().poll(cx).is_pending() {
+                // tokio wakes the caller only after its task has yielded, and a task that blocks never yields
+                if matches!(self.runtime.thread, Some((id, _)) if id != thread::current().id()) {
+                    cx.waker().wake_by_ref();
+                }
+                return Poll::Pending;
+            }
             self.looking = None;
             return Poll::Ready(());
         }
+        // A task that blocks gets no new budget, and without one the timer would not be set.
+        let sleep = pin!(unconstrained(self.sleep.as_mut()));
         // A tokio timer panics after its runtime was shut down. By then, the client is closed.
-        catch_unwind(AssertUnwindSafe(|| self.sleep.as_mut().poll(cx))).unwrap_or(Poll::Ready(()))
+        catch_unwind(AssertUnwindSafe(|| sleep.poll(cx))).unwrap_or(Poll::Ready(()))
     }
 }
 

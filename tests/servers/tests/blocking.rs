@@ -4,11 +4,13 @@
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::thread;
+use std::time::Instant;
 
 use quorlock_blocking::{AcquireError, BlockingClient, BlockingGuard, JobRun, RunError, builder};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Fleet, Server};
+use tokio::task::coop;
 
 fn client(fleet: &Fleet) -> BlockingClient {
     let builder = deployed(builder()).nodes(fleet.urls()).unwrap();
@@ -105,4 +107,27 @@ fn two_of_four_threads_have_a_permit() {
         }
     });
     assert_eq!(most.into_inner(), 2);
+}
+
+/// An async program calls a library without async. tokio runs nothing else on that thread meanwhile.
+#[test]
+fn timers_fire_while_a_tokio_task_blocks() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let guard = client.lock("invoice").acquire().unwrap();
+    let work = || {
+        let began = Instant::now();
+        assert_eq!(guard.lost_within(Duration::from_millis(10)), None);
+        guard.run(|_| ()).unwrap();
+        let took = began.elapsed();
+        assert!(took < Duration::from_secs(2), "{took:?}");
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(async {
+        work();
+        while coop::has_budget_remaining() {
+            coop::consume_budget().await;
+        }
+        work();
+    });
 }
