@@ -213,12 +213,15 @@ impl BlockingGuard {
         block_on(self.guard.release())
     }
 
-    /// Calls `work`, and then returns an error if the lock was lost before the end. A loss does not stop the work: it should
-    /// check [`is_held`](quorlock_tokio::Guard::is_held).
+    /// Calls `work`, and then returns an error if the lock was lost before the end. If the lock is already lost, the work does
+    /// not start. A later loss does not stop the work: it should check [`is_held`](quorlock_tokio::Guard::is_held).
     ///
     /// # Errors
     /// [`Lost`]: another client may have held the lock before the work was done.
     pub fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
+        if let Some(lost) = self.lost_within(Duration::ZERO) {
+            return Err(lost);
+        }
         let done = work(self);
         self.lost_within(Duration::ZERO).map_or(Ok(done), Err)
     }

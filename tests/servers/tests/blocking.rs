@@ -131,3 +131,16 @@ fn timers_fire_while_a_tokio_task_blocks() {
         work();
     });
 }
+
+#[test]
+fn work_does_not_start_under_a_lock_that_is_lost() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let lock = client.lock("invoice").ttl(Duration::from_secs(1));
+    let guard = lock.acquire().unwrap();
+    lose(&client, &guard);
+    let _next = client.lock("invoice").acquire().unwrap();
+    let mut has_started = false;
+    guard.run(|_| has_started = true).unwrap_err();
+    assert!(!has_started);
+}
