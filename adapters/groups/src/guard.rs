@@ -45,8 +45,11 @@ impl MultiGuard {
     }
 
     /// Releases all locks, and keeps all clients from acquiring them for `span`; see [`Guard::finish`]. A part with several keys
-    /// is only released.
+    /// is only released. If one part is lost, all parts are only released.
     pub async fn finish(self, span: Duration) -> MultiRelease {
+        if !self.is_held() {
+            return self.release().await;
+        }
         let finish = |guard: Guard| async move {
             let part = Part::of(&guard, ());
             part.with(guard.finish(span).await)

@@ -1,0 +1,27 @@
+//! Locks whose parts are on different groups of nodes. The suite `conformance` has the tests that depend on the adapter.
+#![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
+
+use core::time::Duration;
+
+use futures_lite::future::block_on;
+use quorlock_driver::{Client, Holder};
+use quorlock_groups::MultiRequest;
+use quorlock_tests::deployment::deployed;
+use quorlock_tests::servers::Fleet;
+
+fn client(fleet: &Fleet) -> Client {
+    let builder = deployed(quorlock_tokio::builder());
+    builder.nodes(fleet.urls()).unwrap().build().unwrap()
+}
+
+#[test]
+fn a_lock_that_has_lost_a_part_marks_no_part_as_done() {
+    let fleets = [Fleet::start(1), Fleet::start(1)];
+    let [eu, us] = fleets.each_ref().map(client);
+    let short = us.lock("b").ttl(Duration::from_secs(1));
+    let both = MultiRequest::new([eu.lock("a"), short.auto_extend(false)]);
+    let guard = block_on(both.acquire()).unwrap();
+    block_on(guard.lost());
+    block_on(guard.finish(Duration::from_hours(1)));
+    assert_eq!(block_on(eu.inspect("a")).unwrap().holder, Holder::Free);
+}
