@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, FutureExt, join_all, select};
 use quorlock_driver::{ExtendError, FencingToken, Guard, Keys, Lost, LostFuture, Release, Verdict};
 
 /// Several locks that were acquired together. If one part is lost, the whole guard is lost. Dropping the guard releases all locks
@@ -79,7 +79,8 @@ impl MultiGuard {
         // if both are ready, `select` takes the first one, so the work is not polled after a loss
         match select(self.lost(), pin!(work)).await {
             Either::Left((lost, _)) => Err(lost),
-            Either::Right((done, _)) => Ok(done),
+            // the lock may have ended while the work was polled, for example in a pause of the process
+            Either::Right((done, lost)) => lost.now_or_never().map_or(Ok(done), Err),
         }
     }
 

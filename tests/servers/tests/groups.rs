@@ -25,3 +25,16 @@ fn a_lock_that_has_lost_a_part_marks_no_part_as_done() {
     block_on(guard.finish(Duration::from_hours(1)));
     assert_eq!(block_on(eu.inspect("a")).unwrap().holder, Holder::Free);
 }
+
+#[test]
+fn a_loss_during_the_last_step_of_the_work_is_reported() {
+    let fleets = [Fleet::start(1), Fleet::start(1)];
+    let [eu, us] = fleets.each_ref().map(client);
+    let short = us.lock("b").ttl(Duration::from_secs(1));
+    let both = MultiRequest::new([eu.lock("a"), short.auto_extend(false)]);
+    let guard = block_on(both.acquire()).unwrap();
+    // the work does not yield, and goes on until another guard has the key
+    let work = async { block_on(us.lock("b").acquire()).unwrap() };
+    let lost = block_on(guard.run(work)).unwrap_err();
+    assert_eq!(lost.keys.first(), "b");
+}
