@@ -127,14 +127,14 @@ impl MultiRequest {
 
     /// Checks that no key is there twice: it would lock itself out.
     fn check(&self) -> Result<(), KeysError> {
-        let mut seen = Vec::new();
+        let mut seen = BTreeMap::<&Bytes, Vec<Client>>::new();
         for part in &self.parts {
             for key in part.keys()?.iter() {
-                let key = (part.client(), key);
-                if seen.contains(&key) {
-                    return Err(KeysError::Repeated(key.1.clone()));
+                let clients = seen.entry(key).or_default();
+                if clients.contains(&part.client()) {
+                    return Err(KeysError::Repeated(key.clone()));
                 }
-                seen.push(key);
+                clients.push(part.client());
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 
 use core::time::Duration;
+use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{Client, Holder};
@@ -37,4 +38,16 @@ fn a_loss_during_the_last_step_of_the_work_is_reported() {
     let work = async { block_on(us.lock("b").acquire()).unwrap() };
     let lost = block_on(guard.run(work)).unwrap_err();
     assert_eq!(lost.keys.first(), "b");
+}
+
+#[test]
+fn far_too_many_keys_are_refused_at_once() {
+    let fleet = Fleet::start(1);
+    let keys = (0..50_000).map(|id| format!("invoice-{id}"));
+    let request = MultiRequest::new([client(&fleet).lock_all(keys)]);
+    let began = Instant::now();
+    let refused = block_on(request.try_acquire()).unwrap_err();
+    let took = began.elapsed();
+    assert!(refused.is_final());
+    assert!(took < Duration::from_secs(2), "{took:?}");
 }
