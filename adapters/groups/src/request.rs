@@ -256,7 +256,7 @@ impl PendingParts {
                     Wait::Forever => Box::pin(request.acquire()),
                     Wait::Try => Box::pin(request.try_acquire()),
                     Wait::Until(deadline) => {
-                        Box::pin(request.acquire_within(deadline.duration_since(now)))
+                        Box::pin(acquire_in_time(request, deadline.duration_since(now)))
                     }
                 });
                 None
@@ -292,6 +292,17 @@ impl PendingPart {
             }
         }
     }
+}
+
+/// Tries for the time that is left. For [`Request::acquire_within`], zero means a single try, which has no deadline and waits for
+/// silent nodes.
+pub(crate) async fn acquire_in_time(
+    request: Request,
+    left: Duration,
+) -> Result<Guard, AcquireError> {
+    request
+        .acquire_within(left.max(Duration::from_nanos(1)))
+        .await
 }
 
 const fn refused(error: &AcquireError) -> Refused {

@@ -12,6 +12,8 @@ use quorlock_driver::{
     AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request, Runtime, Timer,
 };
 
+use crate::request::acquire_in_time;
+
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
 /// time, all waiters would have to ask more often.
 const ORDER: Fairness = Fairness::Queue {
@@ -181,7 +183,7 @@ async fn wait_for(
     left: impl Fn() -> Duration,
 ) -> Result<Guard, AcquireError> {
     loop {
-        match permit.clone().acquire_within(left()).await {
+        match acquire_in_time(permit.clone(), left()).await {
             Err(error) if !error.is_final() && !left().is_zero() => sleep(runtime, PAUSE).await,
             decided => return decided,
         }

@@ -51,3 +51,17 @@ fn far_too_many_keys_are_refused_at_once() {
     assert!(refused.is_final());
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
+
+/// A caller passes on what is left of its own deadline, which may be next to nothing.
+#[test]
+fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    block_on(client.ready(Duration::from_secs(5))).unwrap();
+    fleet[0].pause();
+    let began = Instant::now();
+    let request = MultiRequest::new([client.lock("a")]);
+    block_on(request.acquire_within(Duration::from_nanos(1))).unwrap_err();
+    let took = began.elapsed();
+    assert!(took < Duration::from_secs(2), "{took:?}");
+}

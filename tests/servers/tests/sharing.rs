@@ -500,3 +500,17 @@ fn a_waiter_far_from_its_nodes_tries_one_permit_at_a_time() {
     let taken = calls(&fleet[0], "set");
     assert!(taken <= 3, "{taken}");
 }
+
+/// A caller passes on what is left of its own deadline, which may be next to nothing.
+#[test]
+fn a_permit_of_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    block_on(client.ready(Duration::from_secs(5))).unwrap();
+    fleet[0].pause();
+    let gpus = Semaphore::new(&client, "gpu", 4);
+    let began = Instant::now();
+    block_on(gpus.acquire_within(Duration::from_nanos(1))).unwrap_err();
+    let took = began.elapsed();
+    assert!(took < Duration::from_secs(2), "{took:?}");
+}
