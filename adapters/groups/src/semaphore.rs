@@ -112,7 +112,7 @@ impl Semaphore {
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once.
     ///
     /// # Errors
-    /// The error of the permit that was refused last.
+    /// The error of the permit that was refused last. A permit that is refused permanently only counts if all are.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let runtime = Arc::clone(
             self.permits
@@ -219,13 +219,16 @@ fn sleep(runtime: &dyn Runtime, span: Duration) -> Pin<Box<dyn Timer>> {
 /// Tries each of these permits once, until one is free.
 async fn first_free(runtime: &dyn Runtime, permits: &[&Request]) -> Result<Guard, AcquireError> {
     let mut tries = Tries::new(permits);
-    let mut last = Err(KeysError::None.into());
-    while last.is_err() && !tries.are_done() {
-        if let Some((_, tried)) = tries.next(runtime, TRY).await {
-            last = tried;
+    let mut last = AcquireError::from(KeysError::None);
+    while !tries.are_done() {
+        match tries.next(runtime, TRY).await {
+            Some((_, Ok(guard))) => return Ok(guard),
+            // if waiting helps for one permit, the error must not say the opposite
+            Some((_, Err(error))) if last.is_final() || !error.is_final() => last = error,
+            Some((_, Err(_))) | None => {}
         }
     }
-    last
+    Err(last)
 }
 
 /// A permit, with its place in the order of one caller.

@@ -514,3 +514,17 @@ fn a_permit_of_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
     let took = began.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
+
+/// A semaphore begins with a random permit, so there are several tries.
+#[test]
+fn a_single_try_is_not_refused_for_good_if_a_permit_is_only_held() {
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).call(&["LPUSH", "gpu#0", "frame"]);
+    let client = client(&fleet);
+    let gpus = || Semaphore::new(&client, "gpu", 2);
+    let _permit = block_on(gpus().acquire()).unwrap();
+    for _ in 0..20 {
+        let refused = block_on(gpus().acquire_within(Duration::ZERO)).unwrap_err();
+        assert!(!refused.is_final(), "{refused}");
+    }
+}
