@@ -142,7 +142,7 @@ impl AllOrNothing {
     ///
     /// Callers that may want the same locks need different seeds. Unless `wait` is [`Wait::Try`], a part counts as refused if it
     /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. With [`Wait::Try`], the
-    /// acquisition ends when all parts have answered.
+    /// acquisition has no such limit, and ends when one part is refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         let mut locks = Self {

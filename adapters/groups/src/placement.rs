@@ -20,7 +20,7 @@ pub enum Placement {
     ///
     /// Source: Thaler and Ravishankar, "Using name-based mappings to increase hit rates",
     /// 1998 (highest random weight). The hash is FNV-1a, 64 bits, of name, a byte 255 and
-    /// key, finished as in `MurmurHash3`.
+    /// key, finished as in `MurmurHash3` but without its last shift.
     #[default]
     Rendezvous,
 }
@@ -28,7 +28,7 @@ pub enum Placement {
 /// Why a key can't be placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// The key does not end with a number, which [`Placement::Modulo`] needs.
+    /// The key, or its hash tag if it has one, does not end with a number, which [`Placement::Modulo`] needs.
     #[error("placement by modulo needs a key that ends with a number, such as job-17")]
     NoNumber,
     /// There are no shards.

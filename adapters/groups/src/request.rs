@@ -74,6 +74,9 @@ pub struct MultiRequest {
 impl MultiRequest {
     /// Combines these requests, which may belong to different clients. If there are none, or if two are for the same key of the
     /// same client, acquiring the lock returns an error.
+    ///
+    /// Do not combine a request that has a [`ticket`](Request::ticket) with others. If another part is refused, the adopted lock is
+    /// released, and the ticket can't be used again.
     pub fn new(parts: impl IntoIterator<Item = Request>) -> Self {
         Self {
             parts: parts.into_iter().collect(),
