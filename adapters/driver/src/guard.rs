@@ -144,7 +144,7 @@ impl Guard {
     /// Runs `work` while the lock is held, and drops it if the lock is lost.
     ///
     /// # Errors
-    /// The lock was lost before the work was done.
+    /// The lock was lost before the work was done. This includes a loss during the last step of the work; its result is dropped.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Lost> {
         unless(self.lost(), work).await
     }
@@ -378,9 +378,17 @@ impl fmt::Debug for LostFuture {
 async fn unless<L: Future, W: Future>(lost: L, work: W) -> Result<W::Output, L::Output> {
     let mut lost = pin!(lost);
     let mut work = pin!(work);
-    poll_fn(|cx| match lost.as_mut().poll(cx) {
-        Poll::Ready(lost) => Poll::Ready(Err(lost)),
-        Poll::Pending => work.as_mut().poll(cx).map(Ok),
+    poll_fn(|cx| {
+        if let Poll::Ready(lost) = lost.as_mut().poll(cx) {
+            return Poll::Ready(Err(lost));
+        }
+        // the last step may have taken long, for example because the process was paused
+        work.as_mut()
+            .poll(cx)
+            .map(|done| match lost.as_mut().poll(cx) {
+                Poll::Ready(lost) => Err(lost),
+                Poll::Pending => Ok(done),
+            })
     })
     .await
 }

@@ -166,7 +166,7 @@ impl Job {
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
     /// # Errors
-    /// The nodes refuse the lock permanently, or the lock was lost and the work was stopped. [`AcquireError::Unreachable`] if
+    /// The nodes refuse the lock permanently, or the lock was lost before the work was done. [`AcquireError::Unreachable`] if
     /// another host may have done the job, and the nodes that would know were silent until its mark expired.
     pub async fn run<T, E>(
         self,

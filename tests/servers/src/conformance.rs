@@ -50,10 +50,10 @@ pub use shards::{
     pairs_of_keys_on_one_group, pairs_of_keys_over_three_shards,
 };
 pub use starving::{
-    a_flood_is_cut_off_and_the_others_go_on, flood_does_not_stop_the_clock,
-    lost_in_time_without_the_driver, reads_go_on_behind_a_blocked_write,
-    replies_are_read_before_time_is_up, replies_are_read_when_the_runtime_stood_still,
-    suspend_ends_the_lease,
+    a_flood_is_cut_off_and_the_others_go_on, a_loss_during_the_last_step_is_reported,
+    flood_does_not_stop_the_clock, lost_in_time_without_the_driver,
+    reads_go_on_behind_a_blocked_write, replies_are_read_before_time_is_up,
+    replies_are_read_when_the_runtime_stood_still, suspend_ends_the_lease,
 };
 pub use waiting::{
     crowd_on_distinct_keys, crowd_on_the_same_keys, no_request_is_overlooked,
@@ -109,6 +109,7 @@ macro_rules! conformance {
             keys_of_several_slots
             invalid_keys_are_refused
             last_handle_ends_the_task
+            a_loss_during_the_last_step_is_reported
             lost_in_time_without_the_driver
             no_request_is_overlooked
             one_byte_at_a_time

@@ -61,6 +61,19 @@ pub fn lost_in_time_without_the_driver(adapter: &dyn Adapter) {
     }
 }
 
+/// The last step of the work does not yield, and goes on until another guard has the lock.
+pub fn a_loss_during_the_last_step_is_reported(adapter: &dyn Adapter) {
+    let servers = Fleet::start(1);
+    let bench = Bench::new(adapter);
+    let client = bench.client(&servers.urls());
+    wait_ready(&client);
+    let lock = client.lock("key").ttl(Duration::from_secs(1));
+    let guard = block_on(lock.clone().auto_extend(false).acquire()).unwrap();
+    let work = async { block_on(lock.acquire()).unwrap() };
+    let lost = block_on(guard.run(work)).unwrap_err();
+    assert_eq!(lost.cause, LostCause::Expired);
+}
+
 /// Replies that arrived before the deadline count, even if the task reads them later.
 pub fn replies_are_read_before_time_is_up(adapter: &dyn Adapter) {
     let servers = Fleet::start(3);
