@@ -2,14 +2,14 @@
 
 use core::time::Duration;
 
-use quorlock_core::{AcquireRequest, FencingToken, Keys, LockId, Ttl, Wait};
+use quorlock_core::{AcquireRequest, Detached, FencingToken, Keys, LockId, Ttl, Wait};
 
 use super::client::{Stage, Wanted};
 use super::clock::{nanos, ttl};
 use super::invariant::{Checked, Invariant};
-use super::plan::{Finish, Operation, Subject, below, choose};
+use super::plan::{Ending, Finish, Operation, Subject, below, choose};
 use super::trace::Place;
-use super::wire::key_name;
+use super::wire::{OwnerName, key_name};
 use super::world::{Step, What, World};
 
 impl World<'_> {
@@ -27,6 +27,7 @@ impl World<'_> {
         let patience = operation.patience.map(|patience| now + patience);
         request.wait = patience.map_or(Wait::Try, Wait::Until);
         request.auto_extend = operation.auto_extend;
+        request.adopts = operation.adopts;
         let asked = core.acquire(now, request);
         let lock = asked.expect("a request that can be asked for");
         participant.wanted.push(Wanted {
@@ -36,7 +37,7 @@ impl World<'_> {
             // a single try has one round, which takes at most half of its lease
             answer_by: patience.unwrap_or(now + operation.ttl / 2),
             must,
-            owner: None,
+            grant: None,
         });
         if let Some(after) = operation.give_up {
             self.later(client, lock, after, Step::GiveUp);
@@ -96,13 +97,63 @@ impl World<'_> {
             self.drop_lock(client, lock);
             return;
         }
+        let Wanted {
+            operation, grant, ..
+        } = *wanted;
         let lost = wanted.stage == Stage::Lost;
         wanted.stage = Stage::Released { lost };
-        if let Some(core) = &mut participant.core {
-            let released = core.release(now, lock);
+        let Some(core) = &mut participant.core else {
+            return;
+        };
+        let may_detach = operation.finish == Finish::Detach && operation.with.is_none();
+        if may_detach && core.detach(now, lock).is_ok() {
+            participant.forget(lock);
+            self.pass_on(operation, grant.expect("a lock that was granted"));
+        } else {
+            let released = match operation.finish {
+                Finish::Done => core.finish(now, lock, operation.ttl),
+                Finish::Again
+                | Finish::Cancel
+                | Finish::Detach
+                | Finish::Keep
+                | Finish::Release => core.release(now, lock),
+            };
             released.expect("a lock that was granted can be released");
         }
         self.disbelieve(life, lock);
+    }
+
+    /// Two applications get the ticket of a detached lock: at once, or at some time of its lease.
+    fn pass_on(&mut self, former: Operation, ticket: Detached) {
+        self.tally.detached += 1;
+        self.rounds.detached(OwnerName::of(ticket.owner));
+        for _ in 0..2 {
+            let operation = self.operations.len();
+            let numbers = |choice| [operation as u64, choice, 0, 0];
+            let draw = |choice, count| {
+                below(
+                    choose(self.plan.seed, Subject::Adoption, numbers(choice)),
+                    count,
+                )
+            };
+            let client = usize::try_from(draw(0, self.clients.len() as u64)).expect("few clients");
+            let longest = if draw(1, 2) == 0 {
+                1_000_000
+            } else {
+                nanos(former.ttl)
+            };
+            let at = self.now + draw(2, longest);
+            // when the faults are over, every key must become free
+            if matches!(self.plan.ending, Ending::Quiet { after } if at < nanos(after)) {
+                self.operations.push(Operation {
+                    client,
+                    adopts: Some(ticket),
+                    finish: Finish::Release,
+                    ..former
+                });
+                self.queue.push(at, What::Operation { operation });
+            }
+        }
     }
 
     /// The application drops the lock.

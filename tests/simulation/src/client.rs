@@ -1,13 +1,13 @@
 //! A simulated client: its process, its clock, and the locks of its applications.
 
 use quorlock_core::{
-    ClusterConfig, Config, CoreClient, Endpoint, Fencing, Instant, LockId, NodeConfig, NodeId, Ttl,
+    ClusterConfig, Config, CoreClient, Detached, Endpoint, Fencing, Instant, LockId, NodeConfig,
+    NodeId, Ttl,
 };
 
 use super::clock::ttl;
 use super::cluster;
 use super::plan::{Clock, Operation, Plan, Subject, choose};
-use super::wire::OwnerName;
 use crate::client_id;
 
 /// The state of a lock, as the client's events report it.
@@ -33,8 +33,8 @@ pub(super) struct Wanted {
     pub(super) answer_by: Instant,
     /// Nothing prevents the grant, so the client must get the lock.
     pub(super) must: bool,
-    /// The owner that the nodes store while it is held.
-    pub(super) owner: Option<OwnerName>,
+    /// The owner that the nodes store while it is held, and its token.
+    pub(super) grant: Option<Detached>,
 }
 
 /// A node as a client knows it.

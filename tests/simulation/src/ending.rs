@@ -129,7 +129,7 @@ mod tests {
             stage,
             answer_by: quorlock_core::Instant::since_origin(Duration::from_nanos(100 * MS)),
             must,
-            owner: None,
+            grant: None,
         }
     }
 

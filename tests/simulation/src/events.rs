@@ -1,7 +1,7 @@
 //! Handles the events of clients, and compares each of them with the true state.
 
 use quorlock_core::event::{AcquireFailure, Acquired, Released, Verdict};
-use quorlock_core::{Event, LockId, Problem};
+use quorlock_core::{Detached, Event, LockId, Problem};
 
 use super::client::Stage;
 use super::client_checks::{Belief, Facts, check_order, check_verdict};
@@ -77,8 +77,7 @@ impl World<'_> {
     }
 
     fn acquired(&mut self, client: usize, acquired: &Acquired) -> Checked {
-        let owner =
-            OwnerName::parse(&acquired.owner.text()).expect("an owner of a simulated client");
+        let owner = OwnerName::of(acquired.owner);
         let participant = &mut self.clients[client];
         let granted = acquired
             .granted
@@ -93,8 +92,15 @@ impl World<'_> {
             return Ok(());
         };
         wanted.stage = Stage::Held;
-        wanted.owner = Some(owner);
+        wanted.grant = Some(Detached {
+            owner: acquired.owner,
+            token: acquired.token,
+        });
         let operation = wanted.operation;
+        if let Some(ticket) = operation.adopts {
+            self.tally.adopted += 1;
+            self.rounds.check_adoption(OwnerName::of(ticket.owner))?;
+        }
         for key in operation.keys() {
             self.beliefs.acquired(Belief {
                 client,
@@ -144,11 +150,11 @@ impl World<'_> {
         let Some(wanted) = self.clients[client].forget(released.lock) else {
             return Ok(());
         };
+        let owner = wanted.grant.map(|it| OwnerName::of(it.owner));
         let holds = |server: &&Server| {
             let mut keys = wanted.operation.keys();
-            let held = keys.any(|key| {
-                self.decides(server, key) && server.holder(self.now, key) == wanted.owner
-            });
+            let held =
+                keys.any(|key| self.decides(server, key) && server.holder(self.now, key) == owner);
             held && !server.may_have_old_keys(self.now)
         };
         let facts = Facts {

@@ -40,6 +40,8 @@ pub enum Invariant {
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,
+    /// At most one client adopts a detached lock.
+    OneAdoption,
 }
 
 impl Invariant {
@@ -61,6 +63,7 @@ impl Invariant {
             Self::ForgettersSilent => "I15, no votes after a loss of memory",
             Self::OwnRoundOnly => "I16, a grant counts for its round",
             Self::AllOrNone => "I17, all or none",
+            Self::OneAdoption => "one adoption",
             Self::OneInFlight => "one command in flight",
         }
     }

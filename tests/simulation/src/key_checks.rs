@@ -49,7 +49,7 @@ impl KeyStep<'_> {
                 let what = format!("an extension created key {key}");
                 Some(Invariant::ForgettersSilent.broken(what))
             }
-            (Ask::HandOver, _, Some(left)) if is_given(left) => {
+            (Ask::HandOver, _, Some(left)) if is_given(left) && !self.request.adopts => {
                 let what = format!("a handover left the old owner's key {key}");
                 Some(Invariant::NothingLeft.broken(what))
             }
@@ -167,6 +167,7 @@ mod key_step_tests {
             giver: (ask == Ask::HandOver).then(|| name(3)),
             lease_ms: 100,
             form: Form::Plain,
+            adopts: false,
         };
         let step = KeyStep {
             request: &request,
@@ -278,6 +279,7 @@ mod all_step_tests {
                 giver: None,
                 lease_ms: 100,
                 form: Form::Plain,
+                adopts: false,
             };
             let checked = check_all(&request, code, &keys(before), &keys(after));
             assert_eq!(checked.is_ok(), whole, "{ask:?} {code:?} {before} {after}");

@@ -483,7 +483,10 @@ impl Connection {
     pub(super) fn check_single(&self, leaving: &[Request]) -> Checked {
         let on_its_way = |request: &&Request| {
             // after an error, a client may send the same request in another form
-            let mut earlier = self.requests.iter().filter(|it| it.form == request.form);
+            let mut earlier = self
+                .requests
+                .iter()
+                .filter(|it| (it.form, it.giver) == (request.form, request.giver));
             let is_shared = |lock| request.locks().any(|other| other == lock);
             request.ask != Ask::Extend
                 && earlier.any(|it| it.ask == request.ask && it.locks().any(is_shared))
@@ -536,6 +539,7 @@ mod tests {
             giver: None,
             lease_ms: 100,
             form: Form::Plain,
+            adopts: false,
         }
     }
 

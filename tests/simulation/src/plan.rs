@@ -5,7 +5,7 @@
 
 use core::time::Duration;
 
-use quorlock_core::{Backoff, Fairness, Quorum, Replication, RestartCheck, Timing};
+use quorlock_core::{Backoff, Detached, Fairness, Quorum, Replication, RestartCheck, Timing};
 
 /// The plan of a run. The same plan gives the same run, byte for byte.
 #[derive(Clone, Debug)]
@@ -406,6 +406,8 @@ pub struct Operation {
     pub writes: Option<Writes>,
     /// How it ends its use of the lock.
     pub finish: Finish,
+    /// The lock that it adopts.
+    pub adopts: Option<Detached>,
 }
 
 impl Operation {
@@ -425,6 +427,7 @@ impl Operation {
             hold: Duration::from_millis(300),
             writes: None,
             finish: Finish::Release,
+            adopts: None,
         }
     }
 
@@ -450,6 +453,10 @@ pub enum Finish {
     Again,
     /// It drops the lock.
     Cancel,
+    /// It detaches the lock, and two applications try to adopt it. A lock that is lost, or has two keys, is released.
+    Detach,
+    /// It marks a job as done, for the length of its lease.
+    Done,
     /// It keeps the lock until it loses it.
     Keep,
     /// It releases the lock and waits for the verdict.
@@ -480,6 +487,7 @@ impl Replicas {
 #[derive(Clone, Copy, Debug)]
 #[repr(u64)]
 pub(super) enum Subject {
+    Adoption = 8,
     Break = 6,
     Cut = 1,
     Delay = 2,

@@ -36,6 +36,8 @@ pub enum Profile {
     Safe,
     /// Restart check `strict`. Nodes are flushed as well.
     Strict,
+    /// As `Restricted`, but applications also pass locks to each other, and mark jobs as done.
+    Tickets,
     /// The storage does not compare tokens.
     Unfenced,
     /// No restart check: nodes lose their memory and vote at once.
@@ -62,7 +64,7 @@ const QUIET: Duration = Duration::from_secs(8);
 
 impl Profile {
     /// All profiles.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::ClockJumps,
         Self::Cluster,
         Self::ClusterUnheard,
@@ -73,6 +75,7 @@ impl Profile {
         Self::Restricted,
         Self::Safe,
         Self::Strict,
+        Self::Tickets,
         Self::Unfenced,
         Self::Unguarded,
     ];
@@ -91,6 +94,7 @@ impl Profile {
             Self::Restricted => "restricted",
             Self::Safe => "safe",
             Self::Strict => "strict",
+            Self::Tickets => "tickets",
             Self::Unfenced => "unfenced",
             Self::Unguarded => "unguarded",
         }
@@ -105,7 +109,8 @@ impl Profile {
             | Self::Fair
             | Self::Restricted
             | Self::Safe
-            | Self::Strict => &[],
+            | Self::Strict
+            | Self::Tickets => &[],
             Self::Unfenced => &[Invariant::NoStaleWrite],
             // tokens also fall if a replica has not received the counter
             Self::ClusterUnheard => &[Invariant::OneHolder, Invariant::TokensRise],
@@ -126,6 +131,9 @@ impl Profile {
     pub fn plan(self, seed: u64) -> Plan {
         if self == Self::Restricted {
             return restricted(seed);
+        }
+        if self == Self::Tickets {
+            return tickets(seed);
         }
         let mut random = Rng::with_seed(seed);
         let nodes = *pick(&mut random, &[1, 2, 3, 3, 3, 4, 5, 5, 5, 5, 5, 5]);
@@ -187,6 +195,7 @@ impl Profile {
             | Self::Fair
             | Self::Restricted
             | Self::Safe
+            | Self::Tickets
             | Self::Unfenced => RestartCheck::Uptime,
         };
         let (ppm, margin) = Settings::DEFAULT.drift;
@@ -280,6 +289,18 @@ fn restricted(seed: u64) -> Plan {
     plan
 }
 
+/// A plan of [`Profile::Restricted`], in which half of the locks are detached or end as a job that is done.
+fn tickets(seed: u64) -> Plan {
+    let mut random = Rng::with_seed(seed.rotate_left(48));
+    let mut plan = restricted(seed);
+    for operation in &mut plan.operations {
+        if random.bool() {
+            operation.finish = *pick(&mut random, &[Finish::Detach, Finish::Detach, Finish::Done]);
+        }
+    }
+    plan
+}
+
 /// A quiet, a usual and a bad network.
 const WEATHERS: [Weather; 3] = [
     Weather {
@@ -328,6 +349,7 @@ fn operations(random: &mut Rng, settings: &Settings, client: usize) -> Vec<Opera
             client,
             key: random.usize(0..settings.keys),
             with: None,
+            adopts: None,
             ttl,
             patience: one.then(|| millis(random, 1..900)),
             give_up: (two == 0).then(|| millis(random, 1..300)),

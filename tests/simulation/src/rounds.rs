@@ -16,6 +16,9 @@ struct Round {
     granted: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
     young: u64,
+    /// Its client has left the lock to another one, so its key may stay.
+    is_detached: bool,
+    is_adopted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -134,10 +137,26 @@ impl Rounds {
         Ok(())
     }
 
+    /// A client has detached the lock of this owner.
+    pub(super) fn detached(&mut self, owner: OwnerName) {
+        self.of(owner).is_detached = true;
+    }
+
+    /// A client has adopted the lock of this owner. Checks that it is the first one.
+    pub(super) fn check_adoption(&mut self, owner: OwnerName) -> Checked {
+        if core::mem::replace(&mut self.of(owner).is_adopted, true) {
+            return Err(Invariant::OneAdoption.broken("a second client has adopted a lock"));
+        }
+        Ok(())
+    }
+
     /// A client has closed. Checks that it has released every round on all nodes that did not refuse it.
     pub(super) fn check_undone(&self, life: usize) -> Checked {
         let rounds = self.rounds.get(life).into_iter().flatten();
-        match rounds.enumerate().find(|(_, round)| round.open != 0) {
+        let is_open = |(number, round): &(usize, &Round)| {
+            round.open != 0 && !round.is_detached && *number != OwnerName::DONE.round
+        };
+        match rounds.enumerate().find(is_open) {
             None => Ok(()),
             Some((number, round)) => Err(Invariant::NothingLeft.broken(format!(
                 "round {number} was not released on node {}",
@@ -164,6 +183,7 @@ mod tests {
             giver: None,
             lease_ms: 100,
             form: Form::Plain,
+            adopts: false,
         }
     }
 

@@ -78,6 +78,10 @@ tally! {
     behind: "refused behind a waiter",
     /// Locks that a client handed over to its next waiter.
     handed_over: "handed over",
+    /// Locks that an application left to others.
+    detached: "detached",
+    /// Of these, locks that another application took over.
+    adopted: "adopted",
     /// Commands that a node could not execute at that time.
     errors: "errors of nodes",
     /// Commands that a node forbids.
@@ -256,12 +260,15 @@ impl Required {
             ("unknown scripts", tally.unknown_scripts),
             ("acquires past their deadline", tally.past_deadline),
         ];
+        let tickets = [("detached", tally.detached), ("adopted", tally.adopted)];
         let own: &[&[_]] = if profile == Profile::Cluster {
             &[&forgetting, &cluster]
         } else if profile == Profile::Failovers {
             &[&lone, &failovers]
         } else if profile == Profile::Restricted {
             &[&forgetting, &lone, &restricted]
+        } else if profile == Profile::Tickets {
+            &[&forgetting, &lone, &restricted, &tickets]
         } else if profile == Profile::Fair {
             &[&forgetting]
         } else {

@@ -34,10 +34,20 @@ pub(super) struct OwnerName {
 }
 
 impl OwnerName {
+    /// The mark of a job that is done. No round has the number 0.
+    pub(super) const DONE: Self = Self { life: 0, round: 0 };
+
+    pub(super) fn of(owner: Owner) -> Self {
+        Self::parse(&owner.text()).expect("an owner of a simulated client")
+    }
+
     /// Reads 32 hexadecimal digits, a dash and 16 more digits. Numbers of a simulation are small, so the last digits are enough.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         if text.len() != Owner::LEN || text[32] != b'-' {
             return None;
+        }
+        if text == Owner::DONE.text() {
+            return Some(Self::DONE);
         }
         Some(Self {
             life: last_digits(&text[..32])?,
@@ -111,6 +121,8 @@ pub(super) struct Request {
     pub(super) with: Option<(usize, OwnerName)>,
     /// For a handover: the owner that releases the lock.
     pub(super) giver: Option<OwnerName>,
+    /// For a handover: the giver keeps the lock if the new owner does not get it.
+    pub(super) adopts: bool,
     /// The requested lease, in milliseconds.
     pub(super) lease_ms: i64,
     pub(super) form: Form,
@@ -154,6 +166,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
         giver: None,
         lease_ms: 0,
         form: Form::Plain,
+        adopts: false,
     };
     let Value::Array(words) = request else {
         panic!("a request is an array, not {request:?}");
@@ -220,6 +233,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
                     next();
                 }
                 asked.giver = OwnerName::parse(next());
+                asked.adopts = next() == b"1";
                 Ask::HandOver
             } else if is(&EXTEND) {
                 Ask::Extend

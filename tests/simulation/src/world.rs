@@ -16,7 +16,7 @@ use super::clock::nanos;
 use super::cluster::Cluster;
 use super::invariant::{Checked, Invariant, Violation};
 use super::network::{Connection, End, Link, Toward};
-use super::plan::{Ending, FaultKind, Memory, Plan, mix};
+use super::plan::{Ending, FaultKind, Memory, Operation, Plan, mix};
 use super::rounds::Rounds;
 use super::server::{Repeat, Server};
 use super::tally::Tally;
@@ -32,6 +32,8 @@ pub(super) struct World<'p> {
     pub(super) now: u64,
     pub(super) queue: Queue,
     pub(super) clients: Vec<Participant>,
+    /// Those of the plan, and then the adoptions.
+    pub(super) operations: Vec<Operation>,
     /// The client of each process, by the number of the process.
     pub(super) lives: Vec<usize>,
     pub(super) servers: Vec<Server>,
@@ -66,6 +68,7 @@ impl<'p> World<'p> {
                 .copied()
                 .map(Participant::new)
                 .collect(),
+            operations: plan.operations.clone(),
             lives: Vec::new(),
             servers: (0..nodes).map(|node| Server::new(plan, node)).collect(),
             connections: Vec::new(),
@@ -169,7 +172,7 @@ impl<'p> World<'p> {
                 return self.answer_waiting(node);
             }
             What::Operation { operation } => {
-                return self.ask(self.plan.operations[operation], false);
+                return self.ask(self.operations[operation], false);
             }
             What::Quiet => return self.calm_down(),
             What::Replicate { node, replica, .. } => self.reach_replica(node, replica),
@@ -326,7 +329,7 @@ pub(super) enum What {
         life: usize,
         write: usize,
     },
-    /// A fault begins, by its number in the plan.
+    /// A fault begins, by its number in [`World::operations`].
     Fault { fault: usize },
     /// A node gets a confirmation of a replica. Ignored after a restart of the node.
     Heard {
@@ -487,7 +490,7 @@ impl World<'_> {
             }
             What::Heard { node, .. } => self.servers[node].paused_until,
             What::Operation { operation } => {
-                let participant = &self.clients[self.plan.operations[operation].client];
+                let participant = &self.clients[self.operations[operation].client];
                 if participant.core.is_none() || participant.closed {
                     return Due::Never;
                 }

@@ -53,6 +53,15 @@ fn i18_nodes_may_refuse_commands() {
     assert_not_vacuous(Profile::Restricted, &sum, count);
 }
 
+/// Of two clients with the same ticket, at most one gets the lock, whatever goes wrong.
+#[test]
+fn i18_locks_are_passed_on() {
+    let seeds = seeds(800_000, SEEDS);
+    let count = seeds.end - seeds.start;
+    let sum = sweep(seeds, |seed| Profile::Tickets.plan(seed));
+    assert_not_vacuous(Profile::Tickets, &sum, count);
+}
+
 /// If a grant counts only when enough replicas have the lock, no failover makes two holders.
 #[test]
 fn i18_replicas_take_the_place_of_nodes() {
