@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
 use quorlock_driver::{AcquireError, Client, Guard, KeysError, Request, Runtime, Timer};
 
@@ -125,7 +126,14 @@ impl MultiRequest {
 
     async fn wait(self, patience: Option<Duration>) -> Result<MultiGuard, AcquireError> {
         self.check()?;
-        PendingParts::new(self.parts, patience)?.await
+        let watch = |part: &Request| Box::pin(closed(part.client()));
+        let clients: Vec<_> = self.parts.iter().map(watch).collect();
+        let parts = PendingParts::new(self.parts, patience)?;
+        // The clients come first: if a runtime was dropped, its client is closed and its timers do not work.
+        match select(select_all(clients), parts).await {
+            Either::Left(_) => Err(AcquireError::Closed),
+            Either::Right((outcome, _)) => outcome,
+        }
     }
 
     /// Checks that no key is there twice: it would lock itself out.
@@ -306,6 +314,12 @@ pub(crate) async fn acquire_in_time(
     request
         .acquire_within(left.max(Duration::from_nanos(1)))
         .await
+}
+
+/// Waits until a client is closed, or its runtime is dropped.
+pub(crate) async fn closed(client: Client) {
+    let mut nodes = client.watch_nodes();
+    while nodes.changed().await.is_some() {}
 }
 
 const fn refused(error: &AcquireError) -> Refused {

@@ -2,10 +2,11 @@
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 
 use core::time::Duration;
+use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Client, Holder};
+use quorlock_driver::{AcquireError, Client, Holder};
 use quorlock_groups::MultiRequest;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::Fleet;
@@ -64,4 +65,20 @@ fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
     block_on(request.acquire_within(Duration::from_nanos(1))).unwrap_err();
     let took = began.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+#[test]
+fn a_request_that_waits_for_one_part_ends_if_the_client_of_another_is_closed() {
+    let fleets = [Fleet::start(1), Fleet::start(1)];
+    let [eu, us] = fleets.each_ref().map(client);
+    let _held = block_on(client(&fleets[1]).lock("b").acquire()).unwrap();
+    let both = MultiRequest::new([eu.lock("a"), us.lock("b")]);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            thread::sleep(Duration::from_millis(500));
+            block_on(eu.close(Duration::from_secs(1)));
+        });
+        let refused = block_on(both.acquire_within(Duration::from_secs(10))).unwrap_err();
+        assert!(matches!(refused, AcquireError::Closed), "{refused}");
+    });
 }
