@@ -1,18 +1,16 @@
 //! A lock that several callers can hold at the same time.
 
 use core::future::pending;
-use core::pin::{Pin, pin};
+use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Either, select, select_all};
-use quorlock_driver::{
-    AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request, Runtime, Timer,
-};
+use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request};
 
-use crate::request::acquire_in_time;
+use crate::request::{acquire_in_time, closed};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
 /// time, all waiters would have to ask more often.
@@ -135,18 +133,16 @@ impl Semaphore {
         let (behind, ahead) = self.permits.split_at(first);
         let permits: Vec<&Request> = ahead.iter().chain(behind).collect();
         if patience.is_zero() {
-            return first_free(&*runtime, &permits)
-                .await
-                .map_err(with_whole_time);
+            return first_free(&permits).await.map_err(with_whole_time);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait = |permit: &&Request| Box::pin(wait_for(&*runtime, (*permit).clone(), left));
+        let wait = |permit: &&Request| Box::pin(wait_for((*permit).clone(), left));
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
-        let mut search = pin!(search(&*runtime, &permits, &waits_for));
+        let mut search = pin!(search(&permits, &waits_for));
         let mut span = STEP;
-        let mut step = sleep(&*runtime, span);
+        let mut step = Box::pin(sleep(&permits, span));
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
@@ -169,7 +165,7 @@ impl Semaphore {
                     }
                     waiting = select_all(all);
                     span *= 2;
-                    step = sleep(&*runtime, span);
+                    step = Box::pin(sleep(&permits, span));
                 }
             }
         }
@@ -177,21 +173,19 @@ impl Semaphore {
 }
 
 /// Waits for one permit. Tries again after a temporary error.
-async fn wait_for(
-    runtime: &dyn Runtime,
-    permit: Request,
-    left: impl Fn() -> Duration,
-) -> Result<Guard, AcquireError> {
+async fn wait_for(permit: Request, left: impl Fn() -> Duration) -> Result<Guard, AcquireError> {
     loop {
         match acquire_in_time(permit.clone(), left()).await {
-            Err(error) if !error.is_final() && !left().is_zero() => sleep(runtime, PAUSE).await,
+            Err(error) if !error.is_final() && !left().is_zero() => {
+                _ = sleep_on(&permit, PAUSE).await;
+            }
             decided => return decided,
         }
     }
 }
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
-async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
+async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     let mut tries = Tries::new(permits);
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
@@ -201,9 +195,9 @@ async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicU
         }
         if tried >= permits.len() {
             let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);
-            sleep(runtime, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
+            sleep(permits, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
-        match tries.next(runtime, PAUSE).await {
+        match tries.next(permits, PAUSE).await {
             Some((_, Ok(guard))) => return guard,
             Some((permit, Err(_))) => tries.waiting.push_back(permit),
             None => {}
@@ -212,16 +206,30 @@ async fn search(runtime: &dyn Runtime, permits: &[&Request], waits_for: &AtomicU
     pending().await
 }
 
-fn sleep(runtime: &dyn Runtime, span: Duration) -> Pin<Box<dyn Timer>> {
-    runtime.timer(runtime.now() + span)
+/// Sleeps on the runtime of the first client that is open. Never ends if all are closed: then all requests fail.
+async fn sleep(permits: &[&Request], span: Duration) {
+    for permit in permits {
+        if sleep_on(permit, span).await {
+            return;
+        }
+    }
+    pending::<()>().await;
+}
+
+/// Sleeps on the runtime of a permit. Returns false as soon as its client is closed: the runtime may be dropped, and then its
+/// timers are ready at once.
+async fn sleep_on(permit: &Request, span: Duration) -> bool {
+    let client = permit.client();
+    let timer = client.runtime().timer(client.runtime().now() + span);
+    matches!(select(pin!(closed(client)), timer).await, Either::Right(_))
 }
 
 /// Tries each of these permits once, until one is free.
-async fn first_free(runtime: &dyn Runtime, permits: &[&Request]) -> Result<Guard, AcquireError> {
+async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
     let mut tries = Tries::new(permits);
     let mut last = AcquireError::from(KeysError::None);
     while !tries.are_done() {
-        match tries.next(runtime, TRY).await {
+        match tries.next(permits, TRY).await {
             Some((_, Ok(guard))) => return Ok(guard),
             // if waiting helps for one permit, the error must not say the opposite
             Some((_, Err(error))) if last.is_final() || !error.is_final() => last = error,
@@ -255,7 +263,7 @@ impl<'a> Tries<'a> {
     /// Tries the next permit whose nodes have no open try. Returns the first try that ends within `patience`.
     async fn next(
         &mut self,
-        runtime: &dyn Runtime,
+        permits: &[&Request],
         patience: Duration,
     ) -> Option<(Permit<'a>, Result<Guard, AcquireError>)> {
         let busy: Vec<_> = self.open.iter().map(|((_, it), _)| nodes_of(it)).collect();
@@ -268,8 +276,8 @@ impl<'a> Tries<'a> {
                 .push((permit, Box::pin(permit.1.clone().try_acquire())));
         }
         let open = select_all(self.open.iter_mut().map(|(_, attempt)| attempt));
-        let Either::Left(((tried, place, _), _)) = select(open, sleep(runtime, patience)).await
-        else {
+        let slept = pin!(sleep(permits, patience));
+        let Either::Left(((tried, place, _), _)) = select(open, slept).await else {
             return None;
         };
         Some((self.open.remove(place).0, tried))

@@ -9,6 +9,7 @@
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
@@ -19,6 +20,7 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server, calls};
+use quorlock_tokio::{Builder, TokioRuntime};
 
 fn client(fleet: &Fleet) -> Client {
     let builder = deployed(quorlock_tokio::builder());
@@ -527,4 +529,28 @@ fn a_single_try_is_not_refused_for_good_if_a_permit_is_only_held() {
         let refused = block_on(gpus().acquire_within(Duration::ZERO)).unwrap_err();
         assert!(!refused.is_final(), "{refused}");
     }
+}
+
+#[test]
+fn a_semaphore_outlives_the_runtime_of_its_first_permit() {
+    let fleet = Fleet::start(1);
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let runtime = TokioRuntime::with_handle(tokio.handle().clone());
+    let builder = deployed(Builder::new(move || Ok(Arc::new(runtime))));
+    let first = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    let (second, holder) = (client(&fleet), client(&fleet));
+    let held = ["gpu#0", "gpu#1"].map(|key| block_on(holder.lock(key).acquire()).unwrap());
+    let gpus = Semaphore::over([first.lock("gpu#0"), second.lock("gpu#1")]);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            thread::sleep(Duration::from_millis(200));
+            drop(tokio);
+            thread::sleep(Duration::from_millis(800));
+            drop(held);
+        });
+        assert_eq!(block_on(gpus.acquire()).unwrap().key(), "gpu#1");
+    });
+    block_on(second.close(Duration::from_secs(1)));
+    let refused = block_on(gpus.acquire()).unwrap_err();
+    assert!(matches!(refused, AcquireError::Closed), "{refused}");
 }
