@@ -23,6 +23,9 @@
 //! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after eight refusals, the caller
 //! keeps its granted locks and waits up to `patience` for the others.
 //!
+//! If a single try gets no answer within `patience`, the patience doubles: otherwise two slow parts would never be granted
+//! together. A caller that waits can't tell a slow part from a busy one, so every fourth round is still a single try.
+//!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
 
@@ -42,6 +45,9 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// After this many refusals, a caller that was granted a part also waits for the others for a while.
 const MOST_REFUSALS: u32 = 8;
+
+/// After [`MOST_REFUSALS`], one of this many rounds is still a single try.
+const TRY_EVERY: u32 = 4;
 
 /// An acquisition of several locks, all or none. The locks are its parts, numbered from 0.
 ///
@@ -141,8 +147,9 @@ impl AllOrNothing {
     /// Starts to acquire `parts` locks. For a single lock, this just waits.
     ///
     /// Callers that may want the same locks need different seeds. Unless `wait` is [`Wait::Try`], a part counts as refused if it
-    /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. With [`Wait::Try`], the
-    /// acquisition has no such limit, and ends when one part is refused or all are granted.
+    /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. The patience doubles
+    /// each time that a single try gets no answer. With [`Wait::Try`], the acquisition has no such limit, and ends when one part is
+    /// refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         let mut locks = Self {
@@ -199,6 +206,9 @@ impl AllOrNothing {
             OverallState::Gathering { .. } => {
                 let is_asked = |standing: &Standing| *standing == Standing::Asked;
                 if let Some(silent) = self.parts.iter().position(is_asked) {
+                    if !self.waits_for_others() {
+                        self.patience = self.patience.saturating_mul(2);
+                    }
                     self.retreat(silent, false);
                 }
             }
@@ -251,6 +261,11 @@ impl AllOrNothing {
         matches!(self.wait, Wait::Until(deadline) if deadline <= self.now)
     }
 
+    /// Whether the caller waits for the missing parts in this round, or tries them once.
+    const fn waits_for_others(&self) -> bool {
+        self.retreats >= MOST_REFUSALS && self.retreats % TRY_EVERY != TRY_EVERY - 1
+    }
+
     /// Tries all parts that are neither held nor requested. If there are none, all parts are held.
     fn gather(&mut self) {
         if self.parts.iter().all(|it| *it == Standing::Granted) {
@@ -261,7 +276,7 @@ impl AllOrNothing {
             self.phase = OverallState::Gathering { since: self.now };
         }
         let wait = match self.due() {
-            Some(due) if self.retreats >= MOST_REFUSALS => Wait::Until(due),
+            Some(due) if self.waits_for_others() => Wait::Until(due),
             Some(_) | None => Wait::Try,
         };
         for part in 0..self.parts.len() {

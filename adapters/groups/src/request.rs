@@ -48,7 +48,7 @@ where
 /// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
 /// callers can't block each other, whatever the order of their keys. This repeats until the deadline, and a part may be granted
 /// and released many times. After eight refusals, the client holds the granted parts for up to a second while it waits for the
-/// others.
+/// others. That time doubles whenever the nodes of a part take longer to answer a single try.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant.

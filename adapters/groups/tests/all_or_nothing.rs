@@ -218,3 +218,39 @@ fn one_part_alone_is_simply_waited_for() {
         assert_eq!(orders(&mut locks), [PartStep::Acquired]);
     }
 }
+
+/// Each answer takes three times the patience. That may begin after any number of quick refusals.
+#[test]
+fn two_slow_parts_are_granted_together() {
+    for refusals in 0..20 {
+        let (mut locks, mut now) = (locks(2, Wait::Forever), at(0));
+        let mut answers = [None; 2];
+        let mut refusals = 0..refusals;
+        'acquiring: loop {
+            assert!(now < at(120_000), "never, after {} refusals", refusals.end);
+            while let Some(step) = locks.poll_step() {
+                match step {
+                    PartStep::Acquired => break 'acquiring,
+                    PartStep::Ask { part, wait } if !refusals.is_empty() => {
+                        if wait == Wait::Forever {
+                            locks.handle_granted(now, part);
+                        } else if part == 1 || refusals.start > 0 {
+                            refusals.next();
+                            locks.handle_refused(now, part, Refused::ForNow);
+                        }
+                    }
+                    PartStep::Ask { part, .. } => answers[part] = Some(now + PATIENCE * 3),
+                    PartStep::GiveBack { part } => answers[part] = None,
+                    PartStep::Failed { .. } => panic!("it has no deadline"),
+                }
+            }
+            now += Duration::from_millis(10);
+            for (part, answer) in answers.iter_mut().enumerate() {
+                if answer.take_if(|at| *at <= now).is_some() {
+                    locks.handle_granted(now, part);
+                }
+            }
+            locks.handle_timeout(now);
+        }
+    }
+}
