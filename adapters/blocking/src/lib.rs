@@ -167,12 +167,16 @@ impl BlockingRequest {
         self.guard(quorlock_tokio::Request::acquire)
     }
 
-    /// Acquires the lock, calls `work`, and releases the lock.
+    /// Acquires the lock, calls `work`, and releases the lock. Waits for the nodes as [`BlockingGuard::release`] does, so the
+    /// program may exit right afterwards.
     ///
     /// # Errors
     /// The lock was not acquired, or it was lost before the work was done.
     pub fn run<T>(self, work: impl FnOnce(&BlockingGuard) -> T) -> Result<T, RunError> {
-        Ok(self.acquire()?.run(work)?)
+        let guard = self.acquire()?;
+        let done = guard.run(work);
+        guard.release();
+        Ok(done?)
     }
 
     fn guard<A>(

@@ -1,5 +1,11 @@
 //! Jobs, leaders, semaphores and tickets in programs without async.
-#![allow(clippy::panic, clippy::unwrap_used, missing_docs, reason = "tests")]
+#![allow(
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::unwrap_used,
+    missing_docs,
+    reason = "tests"
+)]
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
@@ -9,6 +15,7 @@ use std::time::Instant;
 use quorlock_blocking::{AcquireError, BlockingClient, BlockingGuard, JobRun, RunError, builder};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
 use tokio::task::coop;
 
@@ -143,4 +150,18 @@ fn work_does_not_start_under_a_lock_that_is_lost() {
     let mut has_started = false;
     guard.run(|_| has_started = true).unwrap_err();
     assert!(!has_started);
+}
+
+/// The program may exit right afterwards, and the client's thread ends with it.
+#[test]
+fn run_and_lead_return_after_the_release() {
+    let fleet = Fleet::start(1);
+    let proxy = Proxy::start(fleet[0].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(50)));
+    let builder = deployed(builder()).nodes([format!("redis://{}", proxy.address())]);
+    let client = BlockingClient::from(builder.unwrap().build().unwrap());
+    client.lock("invoice").run(|_| ()).unwrap();
+    assert_eq!(keys(&fleet[0]), [""; 0]);
+    client.lead("scheduler", |_| ()).unwrap();
+    assert_eq!(keys(&fleet[0]), [""; 0]);
 }
