@@ -22,6 +22,9 @@
 //!   [`Client::close`] before your program ends: otherwise a slow node may miss a release, and keep the key until it expires.
 //! - Each pipeline ends with `INFO server`, which shows whether the server has restarted.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
+//! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
+//!   example because a firewall has forgotten it, the node does not vote until the operating system ends the connection. On Linux,
+//!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
 
 use core::fmt;
 use core::iter;
