@@ -284,6 +284,14 @@ extern "C" fn quorlock_timeout(client: &mut CoreClient, now: u64) {
 
 #[cfg(test)]
 mod tests {
+    #![allow(
+        clippy::expect_used,
+        clippy::panic,
+        clippy::unwrap_used,
+        clippy::wildcard_enum_match_arm,
+        reason = "tests"
+    )]
+
     use core::ptr::null;
 
     use quorlock_embedded::{SocketEvent, Sockets};
