@@ -10,6 +10,8 @@
 
 #include <errno.h>
 #include <netdb.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,7 +21,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { MAX_NODES = 64 };
+enum { MAX_NODES = 64, MAX_READS = 64 };
 
 /* One for each node. */
 static struct pollfd sockets[MAX_NODES];
@@ -49,8 +51,11 @@ static void dial(int node, const char *address) {
     if (getaddrinfo(host, colon + 1, &hints, &found))
         return;
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd >= 0)
+    if (fd >= 0) {
+        /* a command is one small write that must not wait for the next one */
+        setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
         connect(fd, found->ai_addr, found->ai_addrlen);
+    }
     freeaddrinfo(found);
     hang_up(node);
     sockets[node] = (struct pollfd){.fd = fd, .events = POLLIN | POLLOUT};
@@ -73,7 +78,8 @@ static void hear(struct quorlock *client, int node) {
         quorlock_connected(client, now(), conns[node]);
         quorlock_writable(client, conns[node]);
     }
-    while (sockets[node].fd >= 0) {
+    /* a node that sends without end must not stop the loop; poll(2) reports the rest again */
+    for (int reads = 0; reads < MAX_READS && sockets[node].fd >= 0; reads++) {
         ssize_t len = recv(sockets[node].fd, bytes, sizeof bytes, 0);
         if (len > 0) {
             quorlock_received(client, now(), conns[node], bytes, (size_t)len);
