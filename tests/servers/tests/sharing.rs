@@ -67,10 +67,10 @@ struct Room {
 }
 
 impl Room {
-    fn visit(&self, span: Duration) {
+    fn visit(&self, stay: impl FnOnce()) {
         let inside = self.inside.fetch_add(1, Ordering::SeqCst) + 1;
         self.most.fetch_max(inside, Ordering::SeqCst);
-        thread::sleep(span);
+        stay();
         self.inside.fetch_sub(1, Ordering::SeqCst);
     }
 }
@@ -292,7 +292,7 @@ fn one_host_leads_at_a_time_and_its_token_is_the_highest() {
                 for _ in 0..5 {
                     let led = client.lead("scheduler", |term| {
                         tokens.lock().unwrap().push(term.token.unwrap());
-                        async { room.visit(Duration::from_millis(5)) }
+                        async { room.visit(|| thread::sleep(Duration::from_millis(5))) }
                     });
                     block_on(led).unwrap();
                 }
@@ -328,77 +328,48 @@ fn a_leader_that_has_lost_its_lock_stops_and_leads_again() {
     assert_eq!(terms.into_inner(), 2);
 }
 
-/// What fifty clients have got in some seconds.
-struct Crowd {
-    /// The most that were inside at one time.
-    most: usize,
-    /// How long each guard was waited for, in order.
-    waits: Vec<Duration>,
-}
-
-impl Crowd {
-    /// Each client acquires one guard after the other, and works with it for 10 ms.
-    fn run(clients: &[Client], acquire: impl Fn(&Client, usize) -> Guard + Sync) -> Self {
-        let room = Room::default();
-        let until = Instant::now() + Duration::from_secs(3);
-        let work = |number: usize, client| {
-            let mut waits = Vec::new();
-            while Instant::now() < until {
-                let asked = Instant::now();
-                let guard = acquire(client, number);
-                waits.push(asked.elapsed());
-                room.visit(Duration::from_millis(10));
-                drop(guard);
-            }
-            waits
-        };
-        let mut waits: Vec<Duration> = thread::scope(|scope| {
-            let work = &work;
-            let clients = clients.iter().enumerate();
-            let working = clients.map(|(number, client)| scope.spawn(move || work(number, client)));
-            let working: Vec<_> = working.collect();
-            let waits = working.into_iter().flat_map(|it| it.join().unwrap());
-            waits.collect()
-        });
-        waits.sort_unstable();
-        Self {
-            most: room.most.into_inner(),
-            waits,
-        }
-    }
-}
-
-/// With one of three nodes frozen, four permits serve at least half as many as four locks do, and nobody waits for much longer than others.
+/// One of three nodes is frozen. All four permits are in use again and again, and no caller is passed over for long.
 #[test]
 fn never_more_than_four_of_fifty_hold_a_permit() {
+    const GRANTS: usize = 600;
     let fleet = Fleet::start(3);
     let clients: Vec<Client> = (0..50).map(|_| client(&fleet)).collect();
     for client in &clients {
         block_on(client.ready(Duration::from_secs(5))).unwrap();
     }
     fleet[2].pause();
-    // others may use the machine: one of three comparisons is enough
-    assert!((0..3).any(|_| is_fast_and_fair(&clients)));
-}
-
-/// Compares permits with as many locks. Panics if more than four are inside.
-fn is_fast_and_fair(clients: &[Client]) -> bool {
-    let locks = Crowd::run(clients, |client, number| {
-        let lock = client.lock(format!("lock-{}", number % 4));
-        block_on(lock.acquire()).unwrap()
+    let (room, grants) = (Room::default(), AtomicUsize::new(0));
+    let granted = || grants.load(Ordering::SeqCst);
+    // the most permits that others got during one wait
+    let longest = AtomicUsize::new(0);
+    let work = |client| {
+        let gpus = Semaphore::new(client, "gpu", 4);
+        while let asked @ ..GRANTS = granted() {
+            let _permit = block_on(gpus.acquire()).unwrap();
+            room.visit(|| {
+                let number = grants.fetch_add(1, Ordering::SeqCst);
+                longest.fetch_max(number - asked, Ordering::SeqCst);
+                // a holder stays until three more have come, so the test only ends if no permit stays unused
+                let deadline = Instant::now() + Duration::from_mins(1);
+                while granted() < GRANTS.min(number + 4) {
+                    assert!(Instant::now() < deadline, "a permit stays unused");
+                    thread::sleep(Duration::from_millis(1));
+                }
+                // the room is full: time for a fifth to come in
+                thread::sleep(Duration::from_millis(10));
+            });
+        }
+    };
+    thread::scope(|scope| {
+        for client in &clients {
+            scope.spawn(|| work(client));
+        }
     });
-    let semaphore = |client| Semaphore::new(client, "gpu", 4);
-    let gpus: Vec<Semaphore> = clients.iter().map(semaphore).collect();
-    let permits = Crowd::run(clients, |_, number| {
-        block_on(gpus[number].acquire()).unwrap()
-    });
-    let (locks, all) = (locks.waits.len(), permits.waits.len());
-    let (median, longest) = (permits.waits[all / 2], *permits.waits.last().unwrap());
-    println!(
-        "{all} permits in the time of {locks} locks; median wait {median:?}, longest {longest:?}"
-    );
-    assert!(permits.most <= 4);
-    all * 2 >= locks && longest <= median * 10
+    assert_eq!(room.most.into_inner(), 4);
+    // The permits take turns. So even the last of all callers in one queue gets its permit after four grants for each caller.
+    let longest = longest.into_inner();
+    println!("the longest wait took {longest} grants");
+    assert!(longest <= 4 * clients.len());
 }
 
 #[test]
