@@ -64,9 +64,23 @@ impl World<'_> {
         };
         match (step, wanted.stage) {
             (Step::Extend, Stage::Held) => {
+                let mut lease = wanted.operation.ttl;
+                if let (true, Some(after)) =
+                    (wanted.operation.varies_lease, wanted.operation.extend_after)
+                {
+                    let drawn = choose(
+                        self.plan.seed,
+                        Subject::Lease,
+                        [client as u64, self.now, 0, 0],
+                    );
+                    lease = Duration::from_millis(
+                        20 + below(drawn, u64::from(ttl(self.plan.settings.max_ttl)) - 20),
+                    );
+                    self.later(client, lock, after, Step::Extend);
+                }
                 let participant = &mut self.clients[client];
                 let now = participant.clock.read(self.now);
-                let lease = Ttl::from_millis(ttl(wanted.operation.ttl));
+                let lease = Ttl::from_millis(ttl(lease));
                 if let Some(core) = &mut participant.core {
                     // the client refuses if the lock has just ended, which the next event reports
                     let _ = core.extend(now, lock, lease);

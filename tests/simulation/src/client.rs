@@ -110,6 +110,7 @@ impl Participant {
         (config.drift.ppm, config.drift.margin) = settings.drift;
         config.max_ttl = Ttl::from_millis(ttl(settings.max_ttl));
         config.timing = settings.timing;
+        config.limits = settings.limits;
         if !settings.tokens {
             config.fencing = Fencing::Off;
         }

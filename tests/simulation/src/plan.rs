@@ -5,7 +5,9 @@
 
 use core::time::Duration;
 
-use quorlock_core::{Backoff, Detached, Fairness, Quorum, Replication, RestartCheck, Timing};
+use quorlock_core::{
+    Backoff, Detached, Fairness, Limits, Quorum, Replication, RestartCheck, Timing,
+};
 
 /// The plan of a run. The same plan gives the same run, byte for byte.
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ pub struct Settings {
     pub max_ttl: Duration,
     /// The timeouts and pauses of the clients.
     pub timing: Timing,
+    /// The limits of the clients.
+    pub limits: Limits,
     /// Clients write to their nodes in reverse order. The order must not matter.
     pub backwards: bool,
     /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
@@ -89,6 +93,7 @@ impl Settings {
             ping_after: Duration::from_secs(3),
             ..Timing::DEFAULT
         },
+        limits: Limits::DEFAULT,
         backwards: false,
         forbidden: (Members::ALL, &[]),
     };
@@ -400,6 +405,8 @@ pub struct Operation {
     pub auto_extend: bool,
     /// The application renews the lease this long after the grant.
     pub extend_after: Option<Duration>,
+    /// It does that again and again, each time with a random length.
+    pub varies_lease: bool,
     /// How long it holds the lock.
     pub hold: Duration,
     /// The writes under the lock.
@@ -424,6 +431,7 @@ impl Operation {
             give_up: None,
             auto_extend: false,
             extend_after: None,
+            varies_lease: false,
             hold: Duration::from_millis(300),
             writes: None,
             finish: Finish::Release,
@@ -494,6 +502,7 @@ pub(super) enum Subject {
     Error = 7,
     Jitter = 3,
     Lag = 5,
+    Lease = 9,
     Slow = 4,
 }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use fastrand::Rng;
-use quorlock_core::{Fairness, Replication, RestartCheck};
+use quorlock_core::{Fairness, Quorum, Replication, RestartCheck};
 
 use super::invariant::Invariant;
 use super::plan::{
@@ -30,7 +30,8 @@ pub enum Profile {
     /// Clocks run up to a fifth too fast or too slowly, and clients allow for no drift.
     NoDriftAllowance,
     /// One of the profiles in which all invariants hold, but nodes forbid commands as managed services do, and
-    /// answer some requests with errors. Connections break while a request is on its way.
+    /// answer some requests with errors. Connections break while a request is on its way. Clients have small limits, and
+    /// change the length of their leases.
     Restricted,
     /// The defaults. All faults happen, except flushed nodes and jumping clocks.
     Safe,
@@ -286,6 +287,19 @@ fn restricted(seed: u64) -> Plan {
         weather.break_one_in = *pick(&mut random, &[0, 10, 50]);
         weather.error_one_in = *pick(&mut random, &[0, 10, 50]);
     }
+    let settings = &mut plan.settings;
+    let usual = settings.limits.in_flight;
+    settings.limits.in_flight = *pick(&mut random, &[4, 10, usual, usual]);
+    settings.limits.channels = *pick(&mut random, &[1, 100, 100]);
+    if settings.cluster.is_none() && random.u8(..6) == 0 {
+        settings.quorum = Quorum::All;
+    }
+    for operation in &mut plan.operations {
+        if random.u8(..4) == 0 {
+            operation.extend_after = Some(millis(&mut random, 5..300));
+            operation.varies_lease = true;
+        }
+    }
     plan
 }
 
@@ -350,6 +364,7 @@ fn operations(random: &mut Rng, settings: &Settings, client: usize) -> Vec<Opera
             key: random.usize(0..settings.keys),
             with: None,
             adopts: None,
+            varies_lease: false,
             ttl,
             patience: one.then(|| millis(random, 1..900)),
             give_up: (two == 0).then(|| millis(random, 1..300)),

@@ -5,7 +5,7 @@ use core::convert::Infallible;
 use std::collections::BinaryHeap;
 
 use bytes::BytesMut;
-use quorlock_core::{Conn, CoreClient, Instant, LockId, Output};
+use quorlock_core::{Conn, CoreClient, Instant, Limits, LockId, Output};
 use quorlock_embedded::Offset;
 use quorlock_resp::Decoder;
 
@@ -238,6 +238,10 @@ impl<'p> World<'p> {
         };
         core.handle_timeout(now);
         self.settle(client)?;
+        if self.plan.settings.limits.in_flight < Limits::DEFAULT.in_flight {
+            // A command that finds no room fails in `poll`, and what follows may be due at once. `Moment` notices endless loops.
+            return Ok(());
+        }
         let core = self.clients[client].core.as_ref();
         check_timer(client, now, core.and_then(CoreClient::poll_timeout))
     }
