@@ -333,7 +333,7 @@ pub(super) enum What {
         life: usize,
         write: usize,
     },
-    /// A fault begins, by its number in [`World::operations`].
+    /// A fault begins, by its number in the plan.
     Fault { fault: usize },
     /// A node gets a confirmation of a replica. Ignored after a restart of the node.
     Heard {
@@ -342,7 +342,7 @@ pub(super) enum What {
         life: usize,
         offset: Offset,
     },
-    /// An operation begins, by its number in the plan.
+    /// An operation begins, by its number in [`World::operations`].
     Operation { operation: usize },
     /// The faults are over, and clients must be able to lock every key again.
     Quiet,
