@@ -7,7 +7,7 @@ use quorlock_core::{AcquireRequest, Detached, FencingToken, Keys, LockId, Ttl, W
 use super::client::{Stage, Wanted};
 use super::clock::{nanos, ttl};
 use super::invariant::{Checked, Invariant};
-use super::plan::{Ending, Finish, Operation, Subject, below, choose};
+use super::plan::{Finish, Operation, Subject, below, choose};
 use super::trace::Place;
 use super::wire::{OwnerName, key_name};
 use super::world::{Step, What, World};
@@ -158,7 +158,7 @@ impl World<'_> {
             };
             let at = self.now + draw(2, longest);
             // when the faults are over, every key must become free
-            if matches!(self.plan.ending, Ending::Quiet { after } if at < nanos(after)) {
+            if !self.plan.is_quiet_at(at) {
                 self.operations.push(Operation {
                     client,
                     adopts: Some(ticket),

@@ -10,7 +10,7 @@ use quorlock_embedded::ConnectionId;
 use super::client::Peer;
 use super::clock::nanos;
 use super::invariant::{Checked, Invariant};
-use super::plan::{Ending, Fate, Network, Plan, Subject, Weather, below, choose};
+use super::plan::{Fate, Network, Plan, Subject, Weather, below, choose};
 use super::trace::Place;
 use super::wire::{self, Ask, Request};
 use super::world::{What, World};
@@ -125,16 +125,14 @@ impl World<'_> {
 
     /// If the last message to a node breaks its connection, returns how late it arrives: before the faults are over.
     fn breaks(&mut self, client: usize, node: usize) -> Option<Duration> {
-        let (Network::Varying(weather), Ending::Quiet { after }) =
-            (&self.plan.network, self.plan.ending)
-        else {
+        let Network::Varying(weather) = &self.plan.network else {
             return None;
         };
         let one_in = Some(weather.break_one_in).filter(|it| *it > 0)?;
         let number = self.link(client, node).sent[Toward::Node as usize];
         let drawn = self.choose(Subject::Break, client, node, Toward::Node, number);
         let late = below(drawn.rotate_left(32), nanos(Duration::from_secs(1)));
-        (drawn.is_multiple_of(one_in) && self.now + late < nanos(after))
+        (drawn.is_multiple_of(one_in) && !self.plan.is_quiet_at(self.now + late))
             .then(|| Duration::from_nanos(late))
     }
 
@@ -338,7 +336,7 @@ impl World<'_> {
                 }))
             }
             Network::Varying(weather) => {
-                let bad = !matches!(self.plan.ending, Ending::Quiet { after } if self.now >= nanos(after));
+                let bad = !self.plan.is_quiet_at(self.now);
                 travel(weather, bad, |subject| {
                     self.choose(subject, client, node, toward, number)
                 })
@@ -361,10 +359,10 @@ impl World<'_> {
 
 /// The error with which a node answers this request, if it does. There are none when the faults are over.
 fn error_for(plan: &Plan, request: &Request, now: u64, numbers: [u64; 4]) -> Option<&'static str> {
-    let (Network::Varying(weather), Ending::Quiet { after }) = (&plan.network, plan.ending) else {
+    let Network::Varying(weather) = &plan.network else {
         return None;
     };
-    let one_in = Some(weather.error_one_in).filter(|it| *it > 0 && now < nanos(after))?;
+    let one_in = Some(weather.error_one_in).filter(|it| *it > 0 && !plan.is_quiet_at(now))?;
     let drawn = choose(plan.seed, Subject::Error, numbers);
     let needs_memory = matches!(
         request.ask,

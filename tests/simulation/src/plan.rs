@@ -33,6 +33,13 @@ pub struct Plan {
     pub ending: Ending,
 }
 
+impl Plan {
+    /// Whether the faults are over at this time, in nanoseconds.
+    pub(super) fn is_quiet_at(&self, at: u64) -> bool {
+        matches!(self.ending, Ending::Quiet { after } if Duration::from_nanos(at) >= after)
+    }
+}
+
 /// Settings that all clients share, and whether the storage compares tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
