@@ -1,5 +1,6 @@
 //! Tests with random plans: sweeps with all protections on, each invariant by itself, and runs without one of the protections.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use quorlock_simulation::plan::{Fate, Fault, FaultKind, Plan};
@@ -11,8 +12,11 @@ use crate::{assert_seen, first_violation, safe, sweep};
 /// Seeds of the main sweep. A debug build is about ten times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 24 } else { 400 };
 
-fn assert_not_vacuous(profile: Profile, sum: &Tally, count: u64) {
-    let required = Required::of(profile, sum, count);
+/// Runs the seeds of a profile, and checks that every kind of event has happened often enough.
+fn sweep_all_events(profile: Profile, seeds: Range<u64>) {
+    let count = seeds.end - seeds.start;
+    let sum = sweep(seeds, |seed| profile.plan(seed));
+    let required = Required::of(profile, &sum, count);
     for it in &required {
         println!("{:28} {:10} of {}", it.what, it.seen, it.least);
     }
@@ -21,45 +25,31 @@ fn assert_not_vacuous(profile: Profile, sum: &Tally, count: u64) {
 
 #[test]
 fn i18_locks_stay_exclusive_whatever_goes_wrong() {
-    let seeds = seeds(0, SEEDS);
-    let count = seeds.end - seeds.start;
-    assert_not_vacuous(Profile::Safe, &sweep(seeds, safe), count);
+    sweep_all_events(Profile::Safe, seeds(0, SEEDS));
 }
 
 #[test]
 fn i18_the_strict_check_also_notices_flushed_nodes() {
-    let seeds = seeds(100_000, SEEDS / 2);
-    let count = seeds.end - seeds.start;
-    let sum = sweep(seeds, |seed| Profile::Strict.plan(seed));
-    assert_not_vacuous(Profile::Strict, &sum, count);
+    sweep_all_events(Profile::Strict, seeds(100_000, SEEDS / 2));
 }
 
 /// Slots move, and nodes leave and come back. Holders keep their locks on the new nodes.
 #[test]
 fn i18_locks_go_with_their_slots_through_a_cluster() {
     // requests whose keys are on two nodes are rare
-    let seeds = seeds(600_000, 4 * SEEDS);
-    let count = seeds.end - seeds.start;
-    let sum = sweep(seeds, |seed| Profile::Cluster.plan(seed));
-    assert_not_vacuous(Profile::Cluster, &sum, count);
+    sweep_all_events(Profile::Cluster, seeds(600_000, 4 * SEEDS));
 }
 
 /// Nodes forbid commands and answer with errors, and late commands overtake their releases.
 #[test]
 fn i18_nodes_may_refuse_commands() {
-    let seeds = seeds(700_000, SEEDS);
-    let count = seeds.end - seeds.start;
-    let sum = sweep(seeds, |seed| Profile::Restricted.plan(seed));
-    assert_not_vacuous(Profile::Restricted, &sum, count);
+    sweep_all_events(Profile::Restricted, seeds(700_000, SEEDS));
 }
 
 /// Of two clients with the same ticket, at most one gets the lock, whatever goes wrong.
 #[test]
 fn i18_locks_are_passed_on() {
-    let seeds = seeds(800_000, SEEDS);
-    let count = seeds.end - seeds.start;
-    let sum = sweep(seeds, |seed| Profile::Tickets.plan(seed));
-    assert_not_vacuous(Profile::Tickets, &sum, count);
+    sweep_all_events(Profile::Tickets, seeds(800_000, SEEDS));
 }
 
 /// If a grant counts only when enough replicas have the lock, no failover makes two holders.
