@@ -978,6 +978,10 @@ impl Acquisition {
             return None;
         }
         round.asked.remove(node);
+        if round.asked_again.contains(node) {
+            // the key from the first time moves with its slot
+            round.asked_again.insert(to);
+        }
         let mut group = round.group;
         group.voters = to.into();
         let fresh = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);

@@ -191,8 +191,8 @@ impl Round {
         }
         self.awaited.remove(node);
         match vote {
-            // `SET` may have left our key there
-            Vote::Declined if !self.plain.contains(node) => {
+            // `SET` or an earlier script may have left our key there
+            Vote::Declined if !self.plain.union(self.asked_again).contains(node) => {
                 self.asked.remove(node);
                 self.failed.insert(node)
             }
@@ -237,10 +237,11 @@ impl Round {
             .difference(self.freed)
     }
 
-    /// Nodes that have our key or may still get it. A node that was asked twice may have taken the lock for us before it refused
-    /// our token.
+    /// Nodes that have our key or may still get it. A node that was asked twice may have taken the lock for us before it refused.
+    /// If it was first asked by `SET`, that is possible only if it has refused our token.
     pub(crate) const fn may_hold(&self) -> NodeSet {
-        let taken = self.token_too_low.intersection(self.asked_again);
+        let has_other_owner = self.plain.difference(self.token_too_low);
+        let taken = self.asked_again.difference(has_other_owner);
         self.asked.difference(self.refused.difference(taken))
     }
 

@@ -572,6 +572,32 @@ fn a_handover_is_repeated_when_its_slot_comes_back() {
     assert!(world.sent("b").contains(script::ACQUIRE.sha));
 }
 
+/// The second answer may be any refusal: the script of an adoption takes our own key for that of another owner.
+#[test]
+fn a_node_that_was_asked_twice_gets_a_release_whatever_it_answers() {
+    for (last, code) in [("b", 0), ("b", -3), ("a", 0)] {
+        let mut world = World::halves();
+        world.acquire("foo", Wait::Try);
+        world.sent("b");
+        want_map(&mut world);
+        tell(&mut world, 1_100, "a");
+        world.sent("a");
+        world.sent("b");
+        // `b` grants `foo` while it is no voter, and then `bar`
+        world.receive("b", &DONE.repeat(2));
+        world.receive("a", &World::moved("b"));
+        assert!(world.sent("b").contains(script::ACQUIRE.sha));
+        if last == "a" {
+            // the slot has moved, and our key with it
+            world.receive("b", &World::moved("a"));
+            world.sent("a");
+        }
+        world.receive(last, &format!("*3\r\n:{code}\r\n:500\r\n:0\r\n"));
+        let sent = world.sent(last);
+        assert!(sent.contains(script::RELEASE.sha), "{last} {code}");
+    }
+}
+
 /// The slot of `foo` has moved after the client has asked for the slot map.
 #[test]
 fn an_older_slot_map_drops_no_node_that_a_redirect_has_named() {
