@@ -72,7 +72,8 @@ impl Request {
         self
     }
 
-    /// Asks every node once.
+    /// Asks every node once. Also fails if the nodes owe this client thousands of answers: for so large a batch of locks, use
+    /// [`acquire_within`](Self::acquire_within).
     ///
     /// # Errors
     /// See [`AcquireError`].

@@ -438,13 +438,27 @@ impl CoreClient {
         loop {
             match self.locks.cx.commands.pop_front() {
                 Some(command) => self.send_or_join(command),
-                None if self.counts.is_empty() && self.releases.is_empty() => break,
-                None => self.send_joined(),
+                None if !self.counts.is_empty() || !self.releases.is_empty() => self.send_joined(),
+                None if self.use_room() => {}
+                None => break,
             }
         }
         if self.locks.is_closed() {
             self.shut();
         }
+    }
+
+    /// Notes which nodes are not busy any more, and starts rounds that have waited. Returns true if there are new commands.
+    fn use_room(&mut self) -> bool {
+        let cx = &mut self.locks.cx;
+        for node in cx.busy {
+            let link = self.links.get(node.index());
+            if link.is_none_or(|link| link.session.in_flight() < cx.batch()) {
+                cx.busy.remove(node);
+            }
+        }
+        self.locks.start_waiting_rounds();
+        !self.locks.cx.commands.is_empty()
     }
 
     /// Collects commands that can be sent as one: many `ZADD` as a single one, and many releases as a single call. That costs the
@@ -603,6 +617,9 @@ impl CoreClient {
         if replication.is_some_and(|it| it.is_for(operation) && !it.needs_own_write()) {
             link.session
                 .send(now, NodeRequest::Replicas, &self.replicas);
+        }
+        if link.session.in_flight() >= self.locks.cx.batch() {
+            self.locks.cx.busy.insert(node);
         }
         if was_idle {
             self.watch(node);

@@ -179,7 +179,19 @@ impl Acquisition {
     }
 
     /// Asks every node that can vote, all at the same time.
+    ///
+    /// If the nodes are busy, a waiter first waits for room. Otherwise each node would refuse the commands of other waiters, and
+    /// the nodes would spend their time on rounds that can't win.
     pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
+        cx.waiting_rounds.forget(self.id.index());
+        if self.request.wait != Wait::Try
+            && let group = cx.group(&self.request.keys, cx.nodes.granting)
+            && !cx.room()(group)
+        {
+            cx.waiting_rounds.wait(self.id.index(), group, cx.now);
+            self.state = State::BackingOff(RetryPlan::at(Instant::NEVER));
+            return Next::Stay;
+        }
         if self.request.adopts.is_some() {
             // an adoption can't keep its votes for the next round, so it also waits for nodes that were late before
             cx.nodes.late = NodeSet::EMPTY;
@@ -187,6 +199,17 @@ impl Acquisition {
         }
         let ends = cx.round_end(self.request.ttl);
         self.begin_round(cx, ends, Contest::of(cx.now), None)
+    }
+
+    /// Starts the round that has waited for room, unless the caller will give up before it can end. If the overload lasts, the
+    /// oldest waiter is always about to give up, and no round would win.
+    pub(crate) fn use_room(&mut self, cx: &mut Context) -> Next {
+        // the last round may have been an exception, so only a waiter that has used half of its time is left out
+        let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
+        if self.request.wait.deadline() < cx.now + needed {
+            return Next::Stay;
+        }
+        self.start_round(cx)
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.
@@ -895,10 +918,12 @@ impl Acquisition {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
-        match round {
-            Some(round) => (Some(self.failure(cx, &round)), self.problems(cx, &round)),
-            None => (None, Vec::new()),
+        if let Some(round) = round {
+            return (Some(self.failure(cx, &round)), self.problems(cx, &round));
         }
+        let voters = cx.group(&self.request.keys, cx.nodes.granting).voters;
+        let busy = voters.intersection(cx.busy).iter();
+        (None, busy.map(|node| (node, Problem::Overloaded)).collect())
     }
 
     /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If the lock waits

@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use super::backlog::Backlog;
 use super::release::PendingRelease;
 use super::renewals::Renewals;
 use super::round::{AcquireWindow, Round};
@@ -35,10 +36,14 @@ pub(crate) struct Context {
     pub(crate) random: Random,
     pub(crate) releases: Slab<PendingRelease>,
     pub(crate) renewals: Renewals,
+    /// Nodes that owe the answers to at least [`batch`](Self::batch) commands.
+    pub(crate) busy: NodeSet,
+    /// Locks whose next round waits for room, in the order in which they began to wait for it.
+    pub(crate) waiting_rounds: Backlog,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
     /// How long the last decided round took.
-    pub(crate) round_time: Duration,
+    pub(crate) round_took: Duration,
     /// How much later than our clock the clock of a server may reach a deadline.
     deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
@@ -69,9 +74,11 @@ impl Context {
             random: Random::new(config.seed),
             releases: Slab::new(),
             renewals: Renewals::default(),
+            busy: NodeSet::EMPTY,
+            waiting_rounds: Backlog::default(),
             commands: VecDeque::new(),
             events: VecDeque::new(),
-            round_time: Duration::ZERO,
+            round_took: Duration::ZERO,
             deadline_margin: config.drift.over(ping_after.saturating_add(round)),
             owners: 0,
             config,
@@ -88,13 +95,16 @@ impl Context {
         Owner::new(self.config.client_id, counter)
     }
 
-    /// Notes how long a decided round took, and which nodes were silent. Limits the time, because the round may have waited for
-    /// a connection.
+    /// Notes how long a decided round took, and which nodes were silent.
     pub(crate) fn learn_from(&mut self, round: &Round) {
         self.nodes
             .note_silence(self.now, round.open().intersection(round.asked));
-        let took = self.now.duration_since(round.started);
-        self.round_time = took.min(self.config.timing.retry.first);
+        self.round_took = self.now.duration_since(round.started);
+    }
+
+    /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a connection.
+    pub(crate) fn round_time(&self) -> Duration {
+        self.round_took.min(self.config.timing.retry.first)
     }
 
     /// Adds a node of the cluster that was just found. `None` if the client already has [`MAX_NODES`](crate::MAX_NODES).
@@ -111,6 +121,23 @@ impl Context {
     pub(crate) fn send(&mut self, command: Command) {
         if !command.to.is_empty() {
             self.commands.push_back(command);
+        }
+    }
+
+    /// Waiters start no rounds while this many commands are unsent, or unanswered. Then the two together stay within the half of
+    /// [`Limits::in_flight`](crate::Limits) that acquires may use.
+    pub(crate) fn batch(&self) -> usize {
+        self.config.limits.in_flight / 4
+    }
+
+    /// Says for each group whether a waiter may start a round now. A group without a quorum has room: its rounds end at once.
+    pub(crate) fn room(&self) -> impl Fn(Group) -> bool + use<> {
+        let (granting, busy) = (self.nodes.granting, self.busy);
+        let may_send = self.commands.len() < self.batch();
+        move |group| {
+            let missing = group.voters.difference(granting);
+            may_send
+                && (group.suffices_without(missing.union(busy)) || !group.suffices_without(missing))
         }
     }
 

@@ -395,7 +395,7 @@ impl Lease {
         let connected = cx.nodes.connected;
         let group = cx.group(&self.keys, connected);
         self.attempt += 1;
-        cx.renewals.forget(self.id.index());
+        cx.renewals.waiting.forget(self.id.index());
         // no node shortens the lease, so it lasts at least for what is left
         let left = Ttl::nearest(self.wanted_until.duration_since(cx.now));
         self.wanted_until = self.wanted_until.max(cx.keys_end(ttl));
@@ -424,7 +424,9 @@ impl Lease {
     /// goes on.
     pub(crate) fn wait_to_renew(&mut self, cx: &mut Context, group: Group) {
         self.renew_at = Instant::NEVER;
-        cx.renewals.wait(self.id.index(), group, self.lost_at);
+        cx.renewals
+            .waiting
+            .wait(self.id.index(), group, self.lost_at);
     }
 
     /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of

@@ -162,7 +162,7 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            let longest = cx.round_time * self.history_mut().contention.wake();
+            let longest = cx.round_time() * self.history_mut().contention.wake();
             cx.now + cx.random.up_to(longest)
         };
         if at == cx.now && held_on.is_empty() {

@@ -35,6 +35,7 @@ use crate::lock::release::PendingRelease;
 use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
+use crate::quorum::Group;
 use crate::request::{
     AcquireRequest, ExtendRequestError, RequestError, UnknownLock, check_keys, check_ttl,
 };
@@ -434,6 +435,9 @@ impl Locks {
 
     /// Returns what to do next. [`NextStep::Sleep`] comes last, when there is nothing else to do.
     pub fn poll(&mut self) -> NextStep {
+        if self.cx.commands.is_empty() {
+            self.start_waiting_rounds();
+        }
         if let Some(command) = self.cx.commands.pop_front() {
             return NextStep::Send(command);
         }
@@ -598,7 +602,7 @@ impl Locks {
     /// Removes a lock. If it was at the front of a queue, returns the queue.
     fn forget(&mut self, id: Id) -> Option<Id> {
         let lock = self.table.get(id);
-        // return if the lock has ended: `renewals.forget` goes by index, and would hit another lock
+        // return if the lock has ended: a backlog goes by index, and would hit another lock
         let keys = lock.keys()?;
         let queue = lock.queue;
         if let Some(places) = lock.places()
@@ -610,7 +614,8 @@ impl Locks {
         self.queues.unsubscribe(&mut self.table, &self.cx, id);
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
         self.table.remove(id);
-        self.cx.renewals.forget(id.index());
+        self.cx.renewals.waiting.forget(id.index());
+        self.cx.waiting_rounds.forget(id.index());
         free
     }
 
@@ -632,11 +637,23 @@ impl Locks {
     /// A node has answered a renewal, or its connection has ended. Now other renewals can be sent.
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
-        while let Some(place) = self.cx.renewals.next(node) {
+        let has_node = |group: Group| group.voters.contains(node);
+        while let Some(place) = self.cx.renewals.waiting.next(has_node) {
             if let Some(id) = self.table.entries.id_at(place)
                 && !self.renew_in_turn(id)
             {
                 return;
+            }
+        }
+    }
+
+    /// Starts the rounds that wait for busy nodes, as far as there is room for them now.
+    pub(crate) fn start_waiting_rounds(&mut self) {
+        while let has_room = self.cx.room()
+            && let Some(place) = self.cx.waiting_rounds.next(has_room)
+        {
+            if let Some(id) = self.table.entries.id_at(place) {
+                self.acquiring(id, Acquisition::use_room);
             }
         }
     }

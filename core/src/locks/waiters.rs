@@ -94,7 +94,7 @@ impl Locks {
         let is_fair = release.queue.is_some();
         if !is_fair && queue.handovers >= limit {
             queue.handovers = 0;
-            let head_start = self.cx.round_time * HEAD_START;
+            let head_start = self.cx.round_time() * HEAD_START;
             self.cx.start_release(release);
             let pause = self.cx.random.jitter(head_start);
             self.call_next(free, Some(self.cx.now + pause));
@@ -105,14 +105,14 @@ impl Locks {
         self.acquiring(next, |lock, cx| lock.take_over(cx, release));
     }
 
-    /// Fails a lock that never had a round. Without a `reason`, reports what holds up the front of its queue.
+    /// Fails a lock that never had a round. Without a `reason`, reports what holds up the lock, or the front of its queue.
     pub(super) fn fail_queued(&mut self, id: Id, reason: Option<AcquireFailure>) {
         let found = self.table.get(id);
         let Some(lock) = found.acquisition else {
             return;
         };
         let front = found.queue.and_then(|queue| self.queues.get(queue)?.front);
-        let front = front.map(|id| self.table.get(id)).unwrap_or_default();
+        let front = front.map_or(found, |id| self.table.get(id));
         let holder = front.lease.map(|it| it.obstacles(self.cx.now));
         let obstacles = holder.or_else(|| Some(front.acquisition?.obstacles(&self.cx)));
         let (known, problems) = obstacles.unwrap_or_default();

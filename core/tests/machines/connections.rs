@@ -631,6 +631,33 @@ fn half_of_the_commands_may_be_acquisitions() {
 }
 
 #[test]
+fn waiters_ask_a_busy_node_when_it_has_answered_and_in_order() {
+    let mut wire = connected(4);
+    for (key, patience) in [("first", 100), ("hasty", 5), ("second", 100), ("third", 90)] {
+        let request = AcquireRequest {
+            wait: Wait::Until(wire.now + millis(patience)),
+            ..AcquireRequest::new(key, Ttl::new(millis(TTL)).unwrap())
+        };
+        wire.client.acquire(wire.now, request).unwrap();
+        assert_eq!(wire.events(), []);
+        wire.to(wire.now + millis(1));
+    }
+    wire.to(wire.now + millis(5));
+    let [Event::AcquireFailed(failed)] = &wire.events()[..] else {
+        panic!("the hasty waiter has not given up")
+    };
+    assert_eq!(failed.reason, AcquireFailure::Deadline);
+    assert_eq!(failed.problems, [(node(0), Problem::Overloaded)]);
+    for key in ["first", "second", "third"] {
+        let sent = wire.sent();
+        assert!(sent.contains(key), "{key}: {sent}");
+        assert_eq!(sent.matches("EVALSHA").count(), 1, "{sent}");
+        wire.receive(GRANTED);
+        assert!(matches!(wire.events()[..], [Event::Acquired(_)]), "{key}");
+    }
+}
+
+#[test]
 fn releases_are_sent_despite_the_limit_on_open_commands() {
     let mut wire = connected(4);
     let first = acquire(&mut wire, "first");
