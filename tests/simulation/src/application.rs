@@ -185,6 +185,10 @@ impl World<'_> {
 
     /// A client learns that it does not hold a lock any more.
     pub(super) fn disbelieve(&mut self, life: usize, lock: LockId) {
+        let participant = &mut self.clients[self.lives[life]];
+        if self.plan.settings.busy.is_some() {
+            participant.ended.push(lock);
+        }
         for belief in self.beliefs.ended(life, lock) {
             if let Some(recorder) = &mut self.recorder {
                 recorder.belief_ended(self.now, &belief);

@@ -62,6 +62,14 @@ pub(super) struct Participant {
     /// The fault that has ended the process.
     pub(super) down_by: Option<usize>,
     pub(super) wanted: Vec<Wanted>,
+    /// Locks that applications have ended since the last poll. The client may still report what happened to them before.
+    pub(super) ended: Vec<LockId>,
+    /// Its next poll is in the queue; see [`Settings::busy`](super::plan::Settings).
+    pub(super) will_poll: bool,
+    /// The deadline for closing, on the client's clock.
+    pub(super) closes_by: Option<Instant>,
+    /// It began to close before the faults were over.
+    pub(super) closes_early: bool,
     pub(super) closed: bool,
 }
 
@@ -77,6 +85,10 @@ impl Participant {
             paused_until: 0,
             down_by: None,
             wanted: Vec::new(),
+            ended: Vec::new(),
+            will_poll: false,
+            closes_by: None,
+            closes_early: false,
             closed: false,
         }
     }
@@ -155,11 +167,17 @@ impl Participant {
         to.find_map(|peer| peer.current)
     }
 
-    /// The process dies.
-    pub(super) fn crash(&mut self, fault: usize) {
+    /// Whether the process runs and takes requests.
+    pub(super) const fn is_open(&self) -> bool {
+        self.core.is_some() && self.closes_by.is_none()
+    }
+
+    /// The process ends.
+    pub(super) fn end(&mut self) {
         self.core = None;
         self.timer = u64::MAX;
-        self.down_by = Some(fault);
+        self.closes_by = None;
+        self.closed = false;
         self.wanted.clear();
     }
 

@@ -15,7 +15,7 @@ use super::key_checks::Renewal;
 use super::plan::{FaultKind, Settings};
 use super::server::{Server, owner};
 use super::trace::Place;
-use super::wire::key_name;
+use super::wire::{key_name, key_of};
 use super::world::{What, World};
 
 /// The port of the first node.
@@ -172,7 +172,8 @@ impl World<'_> {
         let kind = self.plan.faults[fault].kind;
         let (from, to, keys, span) = if let FaultKind::MoveSlot { key, to, span } = kind {
             let from = (0..self.servers.len()).find(|node| owns(*node, key));
-            (from, to, vec![key], span)
+            let keys = (0..slots.len()).filter(|other| slots[*other] == slots[key]);
+            (from, to, keys.collect::<Vec<_>>(), span)
         } else if let FaultKind::Remove { node, to, span, .. } = kind {
             let keys = (0..slots.len()).filter(|key| owns(node, *key));
             (Some(node), to, keys.collect(), span)
@@ -222,8 +223,8 @@ impl World<'_> {
             match moving.stage {
                 Stage::Keys => {
                     let next = moving.keys.iter().find_map(|key| self.next_key(from, *key));
-                    if let Some((key, name)) = next {
-                        self.move_key((from, to), key, &name);
+                    if let Some(name) = next {
+                        self.move_key((from, to), &name);
                     } else {
                         self.assign(to, &moving);
                         moving.stage = Stage::Arrived;
@@ -258,14 +259,14 @@ impl World<'_> {
     }
 
     /// The next key of a moving slot that is still on the old node.
-    fn next_key(&self, from: usize, key: usize) -> Option<(usize, Bytes)> {
+    fn next_key(&self, from: usize, key: usize) -> Option<Bytes> {
         let server = &self.servers[from];
         let slot = self.cluster.slots[key];
         let name = server.node.keys_in(server.time(self.now), slot).next()?;
-        Some((key, name.clone()))
+        Some(name.clone())
     }
 
-    fn move_key(&mut self, (from, to): (usize, usize), key: usize, name: &Bytes) {
+    fn move_key(&mut self, (from, to): (usize, usize), name: &Bytes) {
         let now = self.now;
         let there = self.servers[to].time(now);
         let here = self.servers[from].time(now);
@@ -275,7 +276,7 @@ impl World<'_> {
             .expect("two nodes of the plan");
         giver.node.migrate(here, name, (&mut taker.node, there));
         taker.arrived = taker.node.written();
-        if *name == key_name(key)
+        if let Some(key) = key_of(name)
             && let Some(look) = taker.node.look(there, name)
             && let Some(end) = look.expires
         {

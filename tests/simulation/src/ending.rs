@@ -33,7 +33,7 @@ impl World<'_> {
             }
             self.settle(client)?;
         }
-        let there = |client: &usize| self.clients[*client].core.is_some();
+        let there = |client: &usize| self.clients[*client].is_open();
         let there: Vec<usize> = (0..self.clients.len()).filter(there).collect();
         let keys = self.plan.settings.keys;
         let pairs = self.plan.settings.has_pairs();
@@ -52,36 +52,51 @@ impl World<'_> {
             };
             self.ask(operation, true)?;
         }
-        self.queue.push(self.now + nanos(patience), What::Close);
+        for client in 0..self.clients.len() {
+            let close = What::Close {
+                client,
+                within: CLOSE,
+            };
+            self.queue.push(self.now + nanos(patience), close);
+        }
         Ok(())
     }
 
-    /// The clients close.
-    pub(super) fn close(&mut self) -> Checked {
-        for client in 0..self.clients.len() {
-            let participant = &mut self.clients[client];
-            let now = participant.clock.read(self.now);
-            let Some(core) = &mut participant.core else {
-                continue;
-            };
-            core.close(now, now + CLOSE);
-            let life = participant.life;
-            let locks: Vec<_> = participant.closing().collect();
-            for lock in locks {
-                self.disbelieve(life, lock);
-            }
-            self.settle(client)?;
+    /// A client closes, and waits this long for the nodes to confirm its releases.
+    pub(super) fn close(&mut self, client: usize, within: Duration) -> Checked {
+        if !self.clients[client].is_open() {
+            return Ok(());
         }
-        Ok(())
+        // the applications must know which of their locks are granted
+        self.poll(client)?;
+        let participant = &mut self.clients[client];
+        let now = participant.clock.read(self.now);
+        if let Some(core) = &mut participant.core {
+            core.close(now, now + within);
+        }
+        participant.closes_by = Some(now + within);
+        participant.closes_early = !self.plan.is_quiet_at(self.now);
+        let life = participant.life;
+        let locks: Vec<_> = participant.closing().collect();
+        for lock in locks {
+            self.disbelieve(life, lock);
+        }
+        self.settle(client)
     }
 
     /// Checks that each operation of a running client has had its answer by its deadline.
     pub(super) fn check_answered(&self, client: usize) -> Checked {
         let participant = &self.clients[client];
         let now = participant.clock.read(self.now);
+        // the process is paused, or has only just resumed
+        if participant.paused_until >= self.now {
+            return Ok(());
+        }
+        if !participant.closed && participant.closes_by.is_some_and(|by| by < now) {
+            let what = format!("client {client} has not closed by its deadline");
+            return Err(Invariant::Progress.broken(what));
+        }
         match participant.unanswered(now) {
-            // the process has only just resumed
-            Some(_) if participant.paused_until == self.now => Ok(()),
             None => Ok(()),
             Some(wanted) => Err(Invariant::Progress.broken(format!(
                 "client {client} got no answer for key {} by its deadline",

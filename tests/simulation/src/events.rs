@@ -1,7 +1,9 @@
 //! Handles the events of clients, and compares each of them with the true state.
 
-use quorlock_core::event::{AcquireFailure, Acquired, Released, Verdict};
-use quorlock_core::{Detached, Event, LockId, Problem};
+use quorlock_core::event::{
+    AcquireFailed, AcquireFailure, Acquired, ExtendFailed, Extended, LeaseLost, Released, Verdict,
+};
+use quorlock_core::{Detached, Event, LockId, NodeSet, Problem};
 
 use super::client::Stage;
 use super::client_checks::{Belief, Facts, check_order, check_verdict};
@@ -22,6 +24,19 @@ impl World<'_> {
             let mut wanted = participant.wanted.iter();
             wanted.find(|it| it.lock == lock).map(|it| it.stage)
         };
+        let is_outdated = match event {
+            Event::Acquired(Acquired { lock, .. })
+            | Event::AcquireFailed(AcquireFailed { lock, .. })
+            | Event::Lost(LeaseLost { lock, .. }) => {
+                participant.ended.contains(lock) && stage(*lock).is_none()
+            }
+            Event::Extended(Extended { lock, .. })
+            | Event::ExtendFailed(ExtendFailed { lock, .. }) => participant.ended.contains(lock),
+            Event::Closed(_) | Event::Inspected(_) | Event::Node(_) | Event::Released(_) => false,
+        };
+        if is_outdated {
+            return Ok(());
+        }
         check_order(client, event, stage)?;
         let (kind, value) = match event {
             Event::Acquired(it) => {
@@ -59,7 +74,7 @@ impl World<'_> {
                 (8, 0)
             }
             Event::Closed(it) => {
-                self.closed(client, it.unconfirmed.is_empty())?;
+                self.closed(client, it.unconfirmed)?;
                 (9, 0)
             }
             Event::Node(it) => {
@@ -165,8 +180,9 @@ impl World<'_> {
         check_verdict(client, released, facts)
     }
 
-    /// A client has closed. Checks that it has had all its answers, and that no node has a key of it.
-    fn closed(&mut self, client: usize, confirmed: bool) -> Checked {
+    /// A client has closed. Checks that it has had all its answers, and that its keys are gone from all nodes that it does not name
+    /// as `unconfirmed`. It may name nodes only if it began to close during the faults.
+    fn closed(&mut self, client: usize, unconfirmed: NodeSet) -> Checked {
         let participant = &mut self.clients[client];
         participant.closed = true;
         let life = participant.life;
@@ -174,16 +190,27 @@ impl World<'_> {
         if !participant.wanted.is_empty() {
             return left(format!("client {client} closed with open locks"));
         }
-        if !confirmed {
+        if !unconfirmed.is_empty() && !participant.closes_early {
             return left(format!("client {client} closed with unconfirmed releases"));
         }
-        self.rounds.check_undone(life)?;
+        let mut named = 0;
+        for node in unconfirmed {
+            // in a cluster, the key may have moved to another node
+            let is_cluster = self.plan.settings.cluster.is_some();
+            named |= if is_cluster {
+                u64::MAX
+            } else {
+                1 << node.index()
+            };
+        }
+        self.rounds.check_undone(life, named)?;
         for (node, server) in self.servers.iter().enumerate() {
+            if named >> node & 1 == 1 || server.may_have_old_keys(self.now) {
+                continue;
+            }
             for key in 0..self.plan.settings.keys {
-                if server
-                    .holder(self.now, key)
-                    .is_some_and(|owner| owner.life == life)
-                {
+                let holder = server.holder(self.now, key);
+                if holder.is_some_and(|owner| owner.life == life && !self.rounds.may_stay(owner)) {
                     return left(format!(
                         "client {client} closed, but key {key} on node {node} is still there"
                     ));

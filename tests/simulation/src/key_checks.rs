@@ -95,11 +95,11 @@ pub(super) fn check_all(
     before: &[Option<KeyValue>],
     after: &[Option<KeyValue>],
 ) -> Checked {
-    let (Some((_, own)), Some((_, other))) = (request.lock, request.with) else {
+    let (Some((_, own)), Some((_, other))) = (request.lock, request.with.first()) else {
         return Ok(());
     };
-    if own != other {
-        // two locks, checked one by one
+    if own != *other {
+        // several locks, checked one by one
         return Ok(());
     }
     let is_own = |look: &Option<KeyValue>| look.as_ref().and_then(owner) == Some(own);
@@ -161,7 +161,7 @@ mod key_step_tests {
     fn broken(ask: Ask, before: Option<&KeyValue>, after: Option<&KeyValue>) -> Option<Invariant> {
         let request = Request {
             len: 0,
-            with: None,
+            with: Vec::new(),
             ask,
             lock: Some((0, name(1))),
             giver: (ask == Ask::HandOver).then(|| name(3)),
@@ -275,7 +275,7 @@ mod all_step_tests {
                 len: 0,
                 ask,
                 lock: Some((0, OWNER)),
-                with: Some((1, OWNER)),
+                with: vec![(1, OWNER)],
                 giver: None,
                 lease_ms: 100,
                 form: Form::Plain,
@@ -284,7 +284,7 @@ mod all_step_tests {
             let checked = check_all(&request, code, &keys(before), &keys(after));
             assert_eq!(checked.is_ok(), whole, "{ask:?} {code:?} {before} {after}");
             let alone = Request {
-                with: None,
+                with: Vec::new(),
                 ..request
             };
             assert!(check_all(&alone, code, &keys(before), &keys(after)).is_ok());

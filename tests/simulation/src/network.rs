@@ -1,5 +1,7 @@
 //! Connections between clients and nodes: delays, faults, and the bytes in flight.
 
+use core::convert::Infallible;
+use core::mem;
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -96,6 +98,31 @@ impl World<'_> {
         }
     }
 
+    /// The bytes that a client writes to a connection, as far as its socket has room for them.
+    pub(super) fn take_output(&mut self, client: usize, conn: Conn) -> BytesMut {
+        let participant = &mut self.clients[client];
+        let current = participant.peer(conn.node()).current;
+        let mut socket = current
+            .map(|current| &mut self.connections[current])
+            .filter(|it| it.conn == conn && !self.plan.is_quiet_at(self.now));
+        let room = socket.as_ref().map_or(usize::MAX, |it| {
+            let used = it.to_node.pieces.iter().map(|piece| piece.bytes.len());
+            self.plan.settings.socket.saturating_sub(used.sum())
+        });
+        let mut output = BytesMut::new();
+        let core = participant.core.as_mut().expect("a client that writes");
+        let Ok(()) = core.write(conn, |bytes| {
+            let taken = bytes.len().min(room - output.len());
+            output.extend_from_slice(&bytes[..taken]);
+            if let (0, Some(socket)) = (taken, &mut socket) {
+                socket.is_full = true;
+                self.tally.full_sockets += 1;
+            }
+            Ok::<_, Infallible>(taken)
+        });
+        output
+    }
+
     /// A client sends bytes to a node.
     pub(super) fn transmit(&mut self, client: usize, peer: NodeId, bytes: BytesMut) -> Checked {
         let Peer {
@@ -106,7 +133,9 @@ impl World<'_> {
         let Some(connection) = current else {
             return Ok(());
         };
-        let requests = wire::requests(&mut self.decoder, &bytes);
+        let unread = &mut self.connections[connection].begun;
+        unread.extend_from_slice(&bytes);
+        let requests = wire::requests(&mut self.decoder, unread);
         for request in &requests {
             self.rounds.sent(node, request);
         }
@@ -184,6 +213,10 @@ impl World<'_> {
             return Ok(());
         };
         it.received.unsplit(piece.bytes);
+        if mem::take(&mut it.is_full) {
+            let (client, conn) = (it.client, it.conn);
+            self.queue.push(self.now, What::Writable { client, conn });
+        }
         if let (Some(recorder), Some(message)) = (&mut self.recorder, piece.message) {
             recorder.arrived(message, self.now, it.is_over());
         }
@@ -201,7 +234,7 @@ impl World<'_> {
         let mut labels = Vec::new();
         let mut waits = false;
         let mut again = Vec::new();
-        while let Some(request) = it.requests.front().copied()
+        while let Some(request) = it.requests.front().cloned()
             && request.len - it.fed <= it.received.len()
         {
             let rest = it.received.split_to(request.len - it.fed);
@@ -443,6 +476,10 @@ pub(super) struct Connection {
     pub(super) to_client: Lane,
     /// The earliest time at which the bytes on their way to the node arrive.
     pub(super) late_until: u64,
+    /// The socket has not accepted all bytes of the client.
+    is_full: bool,
+    /// The first part of a request that the client has not written completely.
+    begun: BytesMut,
     /// Whole requests on their way to the node.
     pub(super) requests: VecDeque<Request>,
     /// The number of bytes of the first request that have arrived.
@@ -468,6 +505,8 @@ impl Connection {
             to_node: Lane::default(),
             to_client: Lane::default(),
             late_until: 0,
+            is_full: false,
+            begun: BytesMut::new(),
             requests: VecDeque::new(),
             fed: 0,
             received: BytesMut::new(),
@@ -533,7 +572,7 @@ mod tests {
             len: 0,
             ask,
             lock: Some((0, OwnerName { life: 1, round })),
-            with: None,
+            with: Vec::new(),
             giver: None,
             lease_ms: 100,
             form: Form::Plain,

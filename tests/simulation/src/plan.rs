@@ -70,6 +70,11 @@ pub struct Settings {
     pub limits: Limits,
     /// Clients write to their nodes in reverse order. The order must not matter.
     pub backwards: bool,
+    /// After a client has polled, it does other work for up to this time. Then it handles everything that has happened, and only
+    /// then polls again. `None`: it polls after each call.
+    pub busy: Option<Duration>,
+    /// The most bytes on their way to a node on one connection, until the faults are over. Then the socket is full.
+    pub socket: usize,
     /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
     pub forbidden: (Members, &'static [&'static str]),
 }
@@ -102,6 +107,8 @@ impl Settings {
         },
         limits: Limits::DEFAULT,
         backwards: false,
+        busy: None,
+        socket: usize::MAX,
         forbidden: (Members::ALL, &[]),
     };
 }
@@ -149,6 +156,13 @@ pub struct Fault {
 /// The kinds of faults.
 #[derive(Clone, Copy, Debug)]
 pub enum FaultKind {
+    /// A client closes. Then its process ends, and a new process replaces it.
+    ClientClose {
+        /// The client, by number.
+        client: usize,
+        /// How long it waits for the nodes to confirm its releases.
+        within: Duration,
+    },
     /// A client's process dies, and a new process replaces it.
     ClientCrash {
         /// The client, by number.
@@ -504,6 +518,7 @@ impl Replicas {
 pub(super) enum Subject {
     Adoption = 8,
     Break = 6,
+    Busy = 10,
     Cut = 1,
     Delay = 2,
     Error = 7,

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use fastrand::Rng;
-use quorlock_core::{Fairness, Quorum, Replication, RestartCheck};
+use quorlock_core::{Fairness, Limits, Quorum, Replication, RestartCheck};
 
 use super::invariant::Invariant;
 use super::plan::{
@@ -21,6 +21,10 @@ pub enum Profile {
     Cluster,
     /// As `Cluster`, but clients do not wait for replicas.
     ClusterUnheard,
+    /// As `Tickets`, but many applications share each client and ask at the same time, for up to 40 keys. Clients handle many
+    /// calls and replies before they poll, as the driver does under load. Their sockets fill up, and they close while
+    /// the faults go on.
+    Crowded,
     /// Replicas lag and replace their nodes. A grant counts only if enough replicas have the lock.
     Failovers,
     /// As `Failovers`, but clients do not wait for replicas.
@@ -65,10 +69,11 @@ const QUIET: Duration = Duration::from_secs(8);
 
 impl Profile {
     /// All profiles.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::ClockJumps,
         Self::Cluster,
         Self::ClusterUnheard,
+        Self::Crowded,
         Self::Failovers,
         Self::FailoversUnheard,
         Self::Fair,
@@ -88,6 +93,7 @@ impl Profile {
             Self::ClockJumps => "clock-jumps",
             Self::Cluster => "cluster",
             Self::ClusterUnheard => "cluster-unheard",
+            Self::Crowded => "crowded",
             Self::Failovers => "failovers",
             Self::FailoversUnheard => "failovers-unheard",
             Self::Fair => "fair",
@@ -106,6 +112,7 @@ impl Profile {
     pub const fn breaks(self) -> &'static [Invariant] {
         match self {
             Self::Cluster
+            | Self::Crowded
             | Self::Failovers
             | Self::Fair
             | Self::Restricted
@@ -130,6 +137,9 @@ impl Profile {
     /// The plan that a seed gives.
     #[must_use]
     pub fn plan(self, seed: u64) -> Plan {
+        if self == Self::Crowded {
+            return crowded(seed);
+        }
         if self == Self::Restricted {
             return restricted(seed);
         }
@@ -193,6 +203,7 @@ impl Profile {
             Self::ClockJumps
             | Self::Cluster
             | Self::ClusterUnheard
+            | Self::Crowded
             | Self::Fair
             | Self::Restricted
             | Self::Safe
@@ -310,6 +321,44 @@ fn tickets(seed: u64) -> Plan {
     for operation in &mut plan.operations {
         if random.bool() {
             operation.finish = *pick(&mut random, &[Finish::Detach, Finish::Detach, Finish::Done]);
+        }
+    }
+    plan
+}
+
+/// A plan of [`Profile::Tickets`], in which some operations come together with many similar ones.
+fn crowded(seed: u64) -> Plan {
+    let mut random = Rng::with_seed(seed.rotate_left(8));
+    let mut plan = tickets(seed);
+    let settings = &mut plan.settings;
+    settings.keys = *pick(&mut random, &[3, 8, 8, 40]);
+    settings.busy = Some(Duration::from_micros(*pick(&mut random, &[0, 500, 20_000])));
+    settings.socket = *pick(&mut random, &[300, 3_000, usize::MAX]);
+    // commands are joined only if nodes take plain ones, and if many of them succeed
+    if let (true, Network::Varying(weather)) = (random.bool(), &mut plan.network) {
+        (settings.forbidden, settings.limits) = (Settings::DEFAULT.forbidden, Limits::DEFAULT);
+        (weather.break_one_in, weather.error_one_in) = (0, 0);
+    }
+    for client in 0..plan.client_clocks.len() {
+        let within = *pick(&mut random, &[0, 20, 1_500]);
+        plan.faults.push(Fault {
+            at: millis(&mut random, 1..6_000),
+            kind: FaultKind::ClientClose {
+                client,
+                within: millis(&mut random, 0..within + 1),
+            },
+        });
+    }
+    for model in plan.operations.clone() {
+        let count = *pick(&mut random, &[0, 0, 0, 0, 0, 2, 5, settings.keys]);
+        for _ in 0..count {
+            let key = random.usize(..settings.keys);
+            let other = random.usize(..settings.keys);
+            plan.operations.push(Operation {
+                key,
+                with: model.with.and(Some(other)).filter(|_| other != key),
+                ..model
+            });
         }
     }
     plan

@@ -150,17 +150,27 @@ impl Rounds {
         Ok(())
     }
 
-    /// A client has closed. Checks that it has released every round on all nodes that did not refuse it.
-    pub(super) fn check_undone(&self, life: usize) -> Checked {
+    /// Whether the keys of this owner may stay after its client has closed: a detached lock, or the mark of a job.
+    pub(super) fn may_stay(&self, owner: OwnerName) -> bool {
+        let round = self
+            .rounds
+            .get(owner.life)
+            .and_then(|it| it.get(owner.round));
+        owner.round == OwnerName::DONE.round || round.is_some_and(|it| it.is_detached)
+    }
+
+    /// A client has closed. Checks that it has released every round on all nodes that did not refuse it, except for the nodes in
+    /// `unconfirmed`.
+    pub(super) fn check_undone(&self, life: usize, unconfirmed: u64) -> Checked {
         let rounds = self.rounds.get(life).into_iter().flatten();
-        let is_open = |(number, round): &(usize, &Round)| {
-            round.open != 0 && !round.is_detached && *number != OwnerName::DONE.round
+        let is_open = |&(round, it): &(usize, &Round)| {
+            it.open & !unconfirmed != 0 && !self.may_stay(OwnerName { life, round })
         };
         match rounds.enumerate().find(is_open) {
             None => Ok(()),
             Some((number, round)) => Err(Invariant::NothingLeft.broken(format!(
                 "round {number} was not released on node {}",
-                round.open.trailing_zeros()
+                (round.open & !unconfirmed).trailing_zeros()
             ))),
         }
     }
@@ -179,7 +189,7 @@ mod tests {
             len: 0,
             ask,
             lock: Some((0, OWNER)),
-            with: None,
+            with: Vec::new(),
             giver: None,
             lease_ms: 100,
             form: Form::Plain,
@@ -192,20 +202,23 @@ mod tests {
         let acquire = request(Ask::Acquire { heals: false });
         let mut rounds = Rounds::default();
         rounds.sent(3, &acquire);
-        assert_eq!(broken(rounds.check_undone(2)), Some(Invariant::NothingLeft));
-        assert_eq!(broken(rounds.check_undone(1)), None, "another client's");
+        assert_eq!(
+            broken(rounds.check_undone(2, 0)),
+            Some(Invariant::NothingLeft)
+        );
+        assert_eq!(broken(rounds.check_undone(1, 0)), None, "another client's");
         rounds.sent(3, &request(Ask::Release));
-        assert_eq!(broken(rounds.check_undone(2)), None);
+        assert_eq!(broken(rounds.check_undone(2, 0)), None);
         rounds.sent(4, &acquire);
         rounds.answered(4, OWNER, (false, true), false);
-        let left = broken(rounds.check_undone(2));
+        let left = broken(rounds.check_undone(2, 0));
         assert_eq!(
             left,
             Some(Invariant::NothingLeft),
             "refused, and taken before"
         );
         rounds.answered(4, OWNER, (false, false), false);
-        assert_eq!(broken(rounds.check_undone(2)), None, "refused");
+        assert_eq!(broken(rounds.check_undone(2, 0)), None, "refused");
     }
 
     #[test]
@@ -214,11 +227,17 @@ mod tests {
         let mut rounds = Rounds::default();
         rounds.executed(3, &release);
         rounds.answered(3, OWNER, (true, true), false);
-        assert_eq!(broken(rounds.check_undone(2)), Some(Invariant::NothingLeft));
+        assert_eq!(
+            broken(rounds.check_undone(2, 0)),
+            Some(Invariant::NothingLeft)
+        );
         rounds.sent(3, &release);
-        assert_eq!(broken(rounds.check_undone(2)), None);
+        assert_eq!(broken(rounds.check_undone(2, 0)), None);
         rounds.refused(3, &release);
-        assert_eq!(broken(rounds.check_undone(2)), Some(Invariant::NothingLeft));
+        assert_eq!(
+            broken(rounds.check_undone(2, 0)),
+            Some(Invariant::NothingLeft)
+        );
     }
 
     #[test]

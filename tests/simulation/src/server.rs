@@ -204,11 +204,8 @@ impl Server {
     ) -> Executed {
         let time = self.time(now);
         let look = |server: &Self| {
-            let mut looks = [None, None];
-            for (look, (key, _)) in looks.iter_mut().zip(request.locks()) {
-                *look = server.node.look(time, &server.keys[key]);
-            }
-            looks
+            let look = |(key, _): (usize, _)| server.node.look(time, &server.keys[key]);
+            request.locks().map(look).collect::<Vec<_>>()
         };
         let before = look(self);
         let answered = output.len();
@@ -435,7 +432,7 @@ impl World<'_> {
     pub(super) fn execute_again(&mut self, repeat: usize) -> Checked {
         let Repeat {
             node,
-            request,
+            ref request,
             ref mut bytes,
         } = self.repeats[repeat];
         let server = &mut self.servers[node];
@@ -443,11 +440,11 @@ impl World<'_> {
             return Ok(());
         };
         let mut unread = BytesMut::new();
-        let executed = server.execute(self.now, session, &request, bytes, &mut unread);
+        let executed = server.execute(self.now, session, request, bytes, &mut unread);
         server.node.disconnect(session);
         self.tally.repeated += 1;
         let answered = (executed.code, executed.refusal);
-        self.tally.count_executed(&request, answered, false);
+        self.tally.count_executed(request, answered, false);
         if let Some(recorder) = &mut self.recorder {
             recorder.changes(self.now, node, &self.lives, executed.changes);
         }

@@ -78,6 +78,8 @@ tally! {
     behind: "refused behind a waiter",
     /// Locks that a client handed over to its next waiter.
     handed_over: "handed over",
+    /// Calls that released the locks of several owners.
+    joined: "joined releases",
     /// Locks that an application left to others.
     detached: "detached",
     /// Of these, locks that another application took over.
@@ -98,6 +100,10 @@ tally! {
     cuts: "connections cut",
     /// Messages that were held back.
     held_back: "held back",
+    /// Writes that a full socket cut short.
+    full_sockets: "full sockets",
+    /// Clients that closed before all nodes had confirmed their releases.
+    closed_early: "closed without confirmation",
     /// Clients that crashed.
     client_crashes: "client crashes",
     /// Of these, clients that waited for a lock.
@@ -160,7 +166,8 @@ impl Tally {
                 Verdict::Unverified { .. } => self.unverified += 1,
                 Verdict::Verified => self.verified += 1,
             },
-            Event::Closed(_) | Event::Inspected(_) => {}
+            Event::Closed(closed) => self.closed_early += u64::from(!closed.unconfirmed.is_empty()),
+            Event::Inspected(_) => {}
         }
     }
 
@@ -192,6 +199,9 @@ impl Tally {
             (Ask::Wait { replicas }, Some(heard)) if heard < replicas => self.unheard += 1,
             (Ask::Wait { .. }, Some(_)) => self.heard += 1,
             (Ask::Release, code) => {
+                let mut owners = request.locks().map(|(_, owner)| owner);
+                let first = owners.next();
+                self.joined += u64::from(owners.any(|owner| Some(owner) != first));
                 self.late_releases += u64::from(late);
                 self.foreign_releases += u64::from(code == Some(-1));
             }
@@ -261,8 +271,15 @@ impl Required {
             ("acquires past their deadline", tally.past_deadline),
         ];
         let tickets = [("detached", tally.detached), ("adopted", tally.adopted)];
+        let crowded = [
+            ("joined releases", tally.joined),
+            ("full sockets", tally.full_sockets),
+            ("closed without confirmation", tally.closed_early),
+        ];
         let own: &[&[_]] = if profile == Profile::Cluster {
             &[&forgetting, &cluster]
+        } else if profile == Profile::Crowded {
+            &[&forgetting, &lone, &tickets, &crowded]
         } else if profile == Profile::Failovers {
             &[&lone, &failovers]
         } else if profile == Profile::Restricted {

@@ -14,6 +14,9 @@ impl World<'_> {
     /// A fault begins.
     pub(super) fn strike(&mut self, fault: usize) {
         match self.plan.faults[fault].kind {
+            FaultKind::ClientClose { client, within } => {
+                self.queue.push(self.now, What::Close { client, within });
+            }
             FaultKind::ClientCrash { client, down } => {
                 if self.clients[client].core.is_some() {
                     self.crash_client(client, fault);
@@ -85,11 +88,17 @@ impl World<'_> {
     fn crash_client(&mut self, client: usize, fault: usize) {
         self.tally.client_crashes += 1;
         self.tally.crashed_waiters += u64::from(self.clients[client].waits());
+        self.end_process(client);
+        self.clients[client].down_by = Some(fault);
+    }
+
+    /// The process of a client ends, and its connections with it.
+    pub(super) fn end_process(&mut self, client: usize) {
         for peer in NodeSet::first(self.clients[client].peers()) {
             self.hang_up(client, peer);
         }
         let participant = &mut self.clients[client];
-        participant.crash(fault);
+        participant.end();
         for belief in self.beliefs.forget(participant.life) {
             if let Some(recorder) = &mut self.recorder {
                 recorder.belief_ended(self.now, &belief);
@@ -131,7 +140,8 @@ impl World<'_> {
                 }
             }
             FaultKind::Failover { node, .. } => self.end_failover(fault, node),
-            FaultKind::ClientPause { .. }
+            FaultKind::ClientClose { .. }
+            | FaultKind::ClientPause { .. }
             | FaultKind::Repeat { .. }
             | FaultKind::ClockJump { .. }
             | FaultKind::Cut { .. }
@@ -187,6 +197,10 @@ impl World<'_> {
         };
         let now = self.now;
         let (place, span, label) = match self.plan.faults[fault].kind {
+            FaultKind::ClientClose { client, .. } => {
+                recorder.fault(Some(Place::Client(client)), (now, now), "closes");
+                return;
+            }
             FaultKind::ClientCrash { client, down } => {
                 (Some(Place::Client(client)), down, "crashed")
             }

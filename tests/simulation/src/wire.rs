@@ -1,5 +1,6 @@
 //! Reads the bytes between clients and nodes: enough to check changes of keys, and to label messages in pictures.
 
+use bytes::{Buf, BytesMut};
 use quorlock_core::Owner;
 use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, RELEASE, RELEASE_FAIR, Script,
@@ -110,15 +111,15 @@ pub(super) enum Form {
 }
 
 /// A request on its way.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Request {
     /// Bytes on the wire.
     pub(super) len: usize,
     pub(super) ask: Ask,
     /// The key of the lock, and the owner in the request.
     pub(super) lock: Option<(usize, OwnerName)>,
-    /// The second key, for a lock of two keys or for two releases in one request.
-    pub(super) with: Option<(usize, OwnerName)>,
+    /// The other keys, for a lock of several keys or for several releases in one request.
+    pub(super) with: Vec<(usize, OwnerName)>,
     /// For a handover: the owner that releases the lock.
     pub(super) giver: Option<OwnerName>,
     /// For a handover: the giver keeps the lock if the new owner does not get it.
@@ -128,9 +129,15 @@ pub(super) struct Request {
     pub(super) form: Form,
 }
 
-/// The name of a key.
+/// The name of a key. Keys 4 and 5 have the checksum of key 0, and key 6 that of key 1. So they share a token counter and a
+/// hash slot with it.
 pub(super) fn key_name(key: usize) -> String {
-    format!("key {key}")
+    match key {
+        4 => "key 4 cnwd".into(),
+        5 => "key 5 bjre".into(),
+        6 => "key 6 dxqm".into(),
+        _ => format!("key {key}"),
+    }
 }
 
 /// The name of the key that has the queue of waiters.
@@ -139,21 +146,23 @@ pub(super) fn queue_name(key: usize) -> String {
     format!("{key}:quorlock-queue:{{{key}}}")
 }
 
-fn key_of(name: &[u8]) -> Option<usize> {
-    let digits = name.strip_prefix(b"key ")?;
-    core::str::from_utf8(digits).ok()?.parse().ok()
+/// The number of a key; `None` if this is not the key of a lock.
+pub(super) fn key_of(name: &[u8]) -> Option<usize> {
+    let name = core::str::from_utf8(name).ok()?;
+    let mut words = name.strip_prefix("key ")?.split(' ');
+    words.next()?.parse().ok().filter(|_| !name.contains(':'))
 }
 
-/// Reads the whole requests in these bytes.
-pub(super) fn requests(decoder: &mut Decoder, mut bytes: &[u8]) -> Vec<Request> {
+/// Takes the whole requests out of these bytes.
+pub(super) fn requests(decoder: &mut Decoder, bytes: &mut BytesMut) -> Vec<Request> {
     let mut found = Vec::with_capacity(1);
-    while !bytes.is_empty() {
-        let request = decoder.decode(bytes).expect("a client sends RESP");
-        let request = request.expect("a client sends whole requests");
+    while let Some(request) = decoder.decode(bytes).expect("a client sends RESP") {
         let len = request.len();
         found.push(read(request.value(), len));
-        bytes = &bytes[len..];
+        bytes.advance(len);
     }
+    // the next bytes may be those of another connection
+    decoder.reset();
     found
 }
 
@@ -162,7 +171,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
         len,
         ask: Ask::Other,
         lock: None,
-        with: None,
+        with: Vec::new(),
         giver: None,
         lease_ms: 0,
         form: Form::Plain,
@@ -211,16 +220,18 @@ fn read(request: Value<'_>, len: usize) -> Request {
             asked.form = if is_digest { Form::Digest } else { Form::Text };
             let keys: usize = number(next());
             let lock = next();
-            let mut second = None;
-            for _ in 1..keys {
-                let other = key_of(next());
-                second = second.or(other);
-            }
+            let others: Vec<usize> = (1..keys).filter_map(|_| key_of(next())).collect();
             let owner = OwnerName::parse(next());
-            // or the second owner of two releases
-            let lease = next();
             let is =
                 |known: &Script| script == known.sha.as_bytes() || script == known.text.as_bytes();
+            for key in others {
+                // a release names an owner for each key
+                let own = is(&RELEASE).then(|| OwnerName::parse(next()));
+                asked
+                    .with
+                    .extend(own.unwrap_or(owner).map(|own| (key, own)));
+            }
+            let lease = next();
             let ask = if is(&ACQUIRE) {
                 next();
                 next();
@@ -246,7 +257,6 @@ fn read(request: Value<'_>, len: usize) -> Request {
             };
             if let (Some(key), Some(owner)) = (key_of(lock), owner) {
                 asked.lock = Some((key, owner));
-                asked.with = second.map(|key| (key, OwnerName::parse(lease).unwrap_or(owner)));
                 asked.lease_ms = number(lease);
             }
             ask
@@ -304,7 +314,7 @@ pub(super) fn labels(all: impl Iterator<Item = &'static str>) -> String {
 impl Request {
     /// The keys in the request, each with its owner.
     pub(super) fn locks(&self) -> impl Iterator<Item = (usize, OwnerName)> {
-        self.lock.into_iter().chain(self.with)
+        self.lock.into_iter().chain(self.with.iter().copied())
     }
 
     /// The label of the request; empty if it belongs to the request before or after it.

@@ -1,10 +1,10 @@
 //! The event loop: one queue of events, ordered by true time.
 
 use core::cmp::Ordering;
-use core::convert::Infallible;
+use core::mem;
+use core::time::Duration;
 use std::collections::BinaryHeap;
 
-use bytes::BytesMut;
 use quorlock_core::{Conn, CoreClient, Instant, Limits, LockId, Output};
 use quorlock_embedded::Offset;
 use quorlock_resp::Decoder;
@@ -16,7 +16,7 @@ use super::clock::nanos;
 use super::cluster::Cluster;
 use super::invariant::{Checked, Invariant, Violation};
 use super::network::{Connection, End, Link, Toward};
-use super::plan::{Ending, FaultKind, Memory, Operation, Plan, mix};
+use super::plan::{Ending, FaultKind, Memory, Operation, Plan, Subject, below, choose, mix};
 use super::rounds::Rounds;
 use super::server::{Repeat, Server};
 use super::tally::Tally;
@@ -114,10 +114,10 @@ impl<'p> World<'p> {
         let checked = self.turn();
         let violation = checked.err().map(|broken| Violation {
             invariant: broken.invariant,
-            at: core::time::Duration::from_nanos(self.now),
+            at: Duration::from_nanos(self.now),
             what: broken.what,
         });
-        self.tally.span = core::time::Duration::from_nanos(self.now);
+        self.tally.span = Duration::from_nanos(self.now);
         let (now, violated) = (self.now, violation.as_ref());
         let trace = self
             .recorder
@@ -158,7 +158,7 @@ impl<'p> World<'p> {
     fn happen(&mut self, what: What) -> Checked {
         match what {
             What::Broken { connection, .. } => return self.broken(connection),
-            What::Close => return self.close(),
+            What::Close { client, within } => return self.close(client, within),
             What::Connected { connection } => return self.connected(connection),
             What::Decided { write, .. } => self.send_write(write),
             What::Fault { fault } => self.strike(fault),
@@ -174,6 +174,7 @@ impl<'p> World<'p> {
             What::Operation { operation } => {
                 return self.ask(self.operations[operation], false);
             }
+            What::Poll { client } => return self.poll_and_work(client),
             What::Quiet => return self.calm_down(),
             What::Replicate { node, replica, .. } => self.reach_replica(node, replica),
             What::Repeat { repeat } => return self.execute_again(repeat),
@@ -190,6 +191,7 @@ impl<'p> World<'p> {
                 self.servers[node].timer = u64::MAX;
                 return self.answer_waiting(node);
             }
+            What::Writable { client, conn } => return self.make_room(client, conn),
             What::Write { write } => return self.write(write),
         }
         Ok(())
@@ -228,6 +230,13 @@ impl<'p> World<'p> {
         self.settle(client)
     }
 
+    fn make_room(&mut self, client: usize, conn: Conn) -> Checked {
+        if let Some(core) = self.core(client) {
+            core.handle_writable(conn);
+        }
+        self.settle(client)
+    }
+
     /// The timer of a client fires.
     fn fire(&mut self, client: usize) -> Checked {
         let participant = &mut self.clients[client];
@@ -238,16 +247,44 @@ impl<'p> World<'p> {
         };
         core.handle_timeout(now);
         self.settle(client)?;
-        if self.plan.settings.limits.in_flight < Limits::DEFAULT.in_flight {
-            // A command that finds no room fails in `poll`, and what follows may be due at once. `Moment` notices endless loops.
+        let settings = &self.plan.settings;
+        if settings.limits.in_flight < Limits::DEFAULT.in_flight || settings.busy.is_some() {
+            // A command that finds no room fails in `poll`, and what follows may be due at once. A busy client has not polled yet.
+            // `Moment` notices endless loops.
             return Ok(());
         }
         let core = self.clients[client].core.as_ref();
         check_timer(client, now, core.and_then(CoreClient::poll_timeout))
     }
 
-    /// Polls a client until it has nothing more to do, and sets its timer.
+    /// A client has handled a call. It polls at once, or after all other events of this time if it is busy.
     pub(super) fn settle(&mut self, client: usize) -> Checked {
+        if self.plan.settings.busy.is_none() {
+            return self.poll(client);
+        }
+        if !mem::replace(&mut self.clients[client].will_poll, true) {
+            self.queue.push(self.now, What::Poll { client });
+        }
+        Ok(())
+    }
+
+    /// A busy client polls, and then does other work for a while.
+    fn poll_and_work(&mut self, client: usize) -> Checked {
+        self.poll(client)?;
+        let drawn = choose(
+            self.plan.seed,
+            Subject::Busy,
+            [client as u64, self.now, 0, 0],
+        );
+        let until = self.now + below(drawn, self.plan.settings.busy.map_or(0, nanos));
+        let participant = &mut self.clients[client];
+        participant.will_poll = false;
+        participant.paused_until = participant.paused_until.max(until);
+        Ok(())
+    }
+
+    /// Polls a client until it has nothing more to do, and sets its timer.
+    pub(super) fn poll(&mut self, client: usize) -> Checked {
         let mut written = Vec::new();
         let mut next = None;
         while let Some(core) = self.core(client) {
@@ -257,23 +294,30 @@ impl<'p> World<'p> {
                 Output::Event(event) => self.tell(client, &event)?,
                 // an adapter may ignore this: a silent connection ends at its timeout anyway
                 Output::Probe(_) => {}
-                Output::Write(conn) => written.push((conn, take_output(core, conn))),
+                Output::Write(conn) => written.push((conn, self.take_output(client, conn))),
                 Output::Sleep(until) => {
                     next = until;
                     break;
                 }
             }
         }
+        self.clients[client].ended.clear();
         if self.plan.settings.backwards {
             written.reverse();
         }
         for (conn, bytes) in written {
             let current = self.clients[client].peer(conn.node()).current;
-            if current.is_some_and(|current| self.connections[current].conn == conn) {
+            let is_current = current.is_some_and(|current| self.connections[current].conn == conn);
+            if is_current && !bytes.is_empty() {
                 self.transmit(client, conn.node(), bytes)?;
             }
         }
         self.check_answered(client)?;
+        if self.clients[client].closed && self.clients[client].closes_early {
+            self.end_process(client);
+            self.start_client(client);
+            return self.poll(client);
+        }
         let Some(next) = next else { return Ok(()) };
         let participant = &mut self.clients[client];
         // an event that is already due comes after this one
@@ -308,23 +352,13 @@ impl<'p> World<'p> {
     }
 }
 
-/// The bytes that a client writes to a connection.
-fn take_output(core: &mut CoreClient, conn: Conn) -> BytesMut {
-    let mut output = BytesMut::new();
-    let Ok(()) = core.write(conn, |bytes| {
-        output.extend_from_slice(bytes);
-        Ok::<_, Infallible>(bytes.len())
-    });
-    output
-}
-
 /// An event.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum What {
     /// A client learns that its connection has ended. `here`: the client closed it, so that no fault delays the message.
     Broken { connection: usize, here: bool },
-    /// The remaining clients close.
-    Close,
+    /// A client closes, and waits this long for the nodes to confirm its releases.
+    Close { client: usize, within: Duration },
     /// A client learns that its connection is open.
     Connected { connection: usize },
     /// An application sends a write that it has decided on.
@@ -344,6 +378,8 @@ pub(super) enum What {
     },
     /// An operation begins, by its number in [`World::operations`].
     Operation { operation: usize },
+    /// A busy client has handled everything that happened at this time.
+    Poll { client: usize },
     /// The faults are over, and clients must be able to lock every key again.
     Quiet,
     /// A node gets a command for the second time, by the number of the copy.
@@ -375,6 +411,8 @@ pub(super) enum What {
     ToNode { connection: usize },
     /// A `WAIT` of a node times out.
     WaitOver { node: usize },
+    /// A client learns that its full socket accepts bytes again.
+    Writable { client: usize, conn: Conn },
     /// A write reaches the storage.
     Write { write: usize },
 }
@@ -395,8 +433,8 @@ pub(super) enum Step {
 #[derive(Debug)]
 struct Entry {
     at: u64,
-    /// Arrivals come before timers: a reply that has arrived must not time out.
-    timer: bool,
+    /// Arrivals come before timers: a reply that has arrived must not time out. Polls come last.
+    rank: (bool, bool),
     number: u64,
     what: What,
 }
@@ -404,7 +442,7 @@ struct Entry {
 impl Ord for Entry {
     /// The earliest event is the greatest, because the heap returns the greatest first.
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.timer, other.number).cmp(&(self.at, self.timer, self.number))
+        (other.at, other.rank, other.number).cmp(&(self.at, self.rank, self.number))
     }
 }
 
@@ -430,12 +468,15 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Adds an event. Events at the same time come in the order in which they were added, and timers come last.
+    /// Adds an event. Events at the same time come in the order in which they were added, except for timers and polls.
     pub(super) fn push(&mut self, at: u64, what: What) {
         self.number += 1;
         self.heap.push(Entry {
             at,
-            timer: matches!(what, What::Timer { .. } | What::WaitOver { .. }),
+            rank: (
+                matches!(what, What::Poll { .. }),
+                matches!(what, What::Timer { .. } | What::WaitOver { .. }),
+            ),
             number: self.number,
             what,
         });
@@ -495,7 +536,7 @@ impl World<'_> {
             What::Heard { node, .. } => self.servers[node].paused_until,
             What::Operation { operation } => {
                 let participant = &self.clients[self.operations[operation].client];
-                if participant.core.is_none() || participant.closed {
+                if !participant.is_open() {
                     return Due::Never;
                 }
                 participant.paused_until
@@ -539,8 +580,11 @@ impl World<'_> {
                 server.timer = server.timer.max(server.paused_until);
                 server.timer
             }
-            What::Close
-            | What::Fault { .. }
+            What::Close { client, .. } | What::Writable { client, .. } => {
+                self.clients[client].paused_until
+            }
+            What::Fault { .. }
+            | What::Poll { .. }
             | What::Quiet
             | What::Repeat { .. }
             | What::Reshard
@@ -591,8 +635,6 @@ pub(super) fn check_timer(client: usize, now: Instant, next: Option<Instant>) ->
 
 #[cfg(test)]
 mod tests {
-    use core::time::Duration;
-
     use super::super::invariant::by_hand::broken;
     use super::*;
 

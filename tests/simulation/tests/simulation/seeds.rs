@@ -52,6 +52,12 @@ fn i18_locks_are_passed_on() {
     sweep_all_events(Profile::Tickets, seeds(800_000, SEEDS));
 }
 
+/// Clients join the commands of many locks, write them in pieces, and close at any time.
+#[test]
+fn i18_many_applications_share_a_client() {
+    sweep_all_events(Profile::Crowded, seeds(900_000, SEEDS / 2));
+}
+
 /// If a grant counts only when enough replicas have the lock, no failover makes two holders.
 #[test]
 fn i18_replicas_take_the_place_of_nodes() {
@@ -118,7 +124,8 @@ fn node_of(fault: &Fault) -> usize {
         | FaultKind::Remove { node, .. }
         | FaultKind::Repeat { node, .. }
         | FaultKind::Restart { node, .. } => node,
-        FaultKind::ClientCrash { .. }
+        FaultKind::ClientClose { .. }
+        | FaultKind::ClientCrash { .. }
         | FaultKind::ClientPause { .. }
         | FaultKind::Hold { .. }
         | FaultKind::MoveSlot { .. } => 0,
