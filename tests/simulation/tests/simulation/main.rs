@@ -11,6 +11,7 @@
 
 mod by_hand;
 mod contention;
+mod overload;
 mod seeds;
 
 use core::ops::Range;
