@@ -1,6 +1,7 @@
 //! Runs programs that use the driver in a simulated world: nodes in memory, links with delays, and a clock that jumps to the next
 //! event. The driver draws its own random numbers, so that two runs differ.
 
+use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
@@ -11,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use fastrand::Rng;
 use quorlock_driver::{Builder, Runtime, Stream, Task, Timer};
 use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime, StoredKeys};
@@ -22,6 +23,9 @@ const AGE: Duration = Duration::from_hours(24);
 
 /// A time in which some messages arrive.
 const SHORT: Duration = Duration::from_millis(10);
+
+/// Programs that read the clock this often at one instant are in a busy loop.
+const BUSY: u32 = 100_000;
 
 /// The time on the nodes' clocks at the start.
 const BEGIN: ServerTime = ServerTime::from_micros(1_700_000_000_000_000);
@@ -34,6 +38,8 @@ struct Shared {
     executor: Executor<'static>,
     origin: Instant,
     state: Mutex<State>,
+    /// The tasks of the drivers, until they end.
+    tasks: Mutex<Vec<smol::Task<()>>>,
 }
 
 struct State {
@@ -44,12 +50,18 @@ struct State {
     nodes: Vec<SimulatedNode>,
     links: Vec<Link>,
     random: Rng,
+    /// See [`Hosts::rough`].
+    is_rough: bool,
+    /// How often programs have read the clock at this instant.
+    readings: u32,
 }
 
 struct SimulatedNode {
     node: Node,
     /// The node is paused until then.
     frozen_until: Duration,
+    /// The node refuses new connections until then.
+    refuses_until: Duration,
 }
 
 enum Event {
@@ -57,6 +69,8 @@ enum Event {
     ToNode(usize, BytesMut),
     /// Bytes of a link reach their client.
     ToClient(usize, BytesMut),
+    /// The node learns that the client has closed a link.
+    Hangup(usize),
     Wake(Waker),
 }
 
@@ -65,11 +79,17 @@ struct Link {
     node: usize,
     id: ConnectionId,
     open: bool,
+    /// The client gets errors. The node does not know that, and still executes what is on its way.
+    broken: bool,
+    /// The socket accepts no bytes until then.
+    full_until: Duration,
     to_node: Duration,
     to_client: Duration,
     input: BytesMut,
     received: BytesMut,
     reader: Option<Waker>,
+    /// The event that wakes the last task that found the socket full.
+    writer: Option<(Duration, u64)>,
 }
 
 impl Hosts {
@@ -85,6 +105,7 @@ impl Hosts {
             SimulatedNode {
                 node: Node::new(config, BEGIN.before(AGE)),
                 frozen_until: Duration::ZERO,
+                refuses_until: Duration::ZERO,
             }
         };
         Self(Arc::new(Shared {
@@ -97,8 +118,20 @@ impl Hosts {
                 nodes: (0..nodes).map(node).collect(),
                 links: Vec::new(),
                 random: Rng::with_seed(seed),
+                is_rough: false,
+                readings: 0,
             }),
+            tasks: Mutex::default(),
         }))
+    }
+
+    /// Makes the world as rough as a healthy machine can be. Sockets read and write in pieces, and are full for some
+    /// milliseconds. A connection takes time to open, and still delivers its bytes after the client has closed it. The tasks of
+    /// the drivers run late.
+    #[must_use]
+    pub fn rough(self) -> Self {
+        self.state().is_rough = true;
+        self
     }
 
     /// A builder for a client of all nodes.
@@ -111,11 +144,14 @@ impl Hosts {
         builder.nodes(urls).expect("URLs")
     }
 
-    /// Runs a program to its end, together with all tasks of the world.
+    /// Runs a program to its end, together with all tasks of the world. If the task of a driver panics, so does this.
     pub fn run<T: Send + 'static>(&self, program: impl Future<Output = T> + Send + 'static) -> T {
         let program = self.0.executor.spawn(program);
         loop {
             while self.0.executor.try_tick() {}
+            let is_finished = |task: &mut smol::Task<()>| task.is_finished();
+            let finished: Vec<_> = self.tasks().extract_if(.., is_finished).collect();
+            finished.into_iter().for_each(smol::block_on);
             if program.is_finished() {
                 return smol::block_on(program);
             }
@@ -153,7 +189,8 @@ impl Hosts {
     /// Pauses a node.
     pub fn freeze(&self, node: usize, span: Duration) {
         let mut state = self.state();
-        state.nodes[node].frozen_until = state.now + span;
+        // a shorter pause must not end this one: new bytes would overtake those that wait
+        state.nodes[node].frozen_until = state.nodes[node].frozen_until.max(state.now + span);
     }
 
     /// Restarts a node without its keys.
@@ -164,6 +201,56 @@ impl Hosts {
         for link in state.links.iter_mut().filter(|link| link.node == node) {
             link.close();
         }
+    }
+
+    /// Lets a node refuse new connections.
+    pub fn refuse(&self, node: usize, span: Duration) {
+        let mut state = self.state();
+        state.nodes[node].refuses_until = state.now + span;
+    }
+
+    /// Breaks the connections to a node on the side of the clients.
+    pub fn cut(&self, node: usize) {
+        let links = &mut self.state().links;
+        for link in links.iter_mut().filter(|link| link.node == node) {
+            link.broken = true;
+            link.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    /// Lets the sockets to a node accept no bytes.
+    pub fn clog(&self, node: usize, span: Duration) {
+        let mut state = self.state();
+        let until = state.now + span;
+        for link in state.links.iter_mut().filter(|link| link.node == node) {
+            link.full_until = until;
+        }
+    }
+
+    /// Drops the task of a random driver, as the end of its runtime does.
+    pub fn drop_task(&self) {
+        let mut tasks = self.tasks();
+        self.state().random.shuffle(&mut tasks);
+        tasks.pop();
+    }
+
+    /// The text that a node stores under a key.
+    #[must_use]
+    pub fn look(&self, node: usize, key: &Bytes) -> Option<Bytes> {
+        let state = self.state();
+        state.nodes[node].node.look(state.server_time(), key)?.value
+    }
+
+    /// Whether no task of a driver, no connection and no timer is left.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let state = self.state();
+        let has_links = state.links.iter().any(|link| link.open);
+        self.tasks().is_empty() && !has_links && state.events.is_empty()
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, Vec<smol::Task<()>>> {
+        self.0.tasks.lock().expect("no program has panicked")
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -186,10 +273,33 @@ impl State {
         Duration::from_micros(self.random.u64(100..2_000))
     }
 
+    /// Whether a rough world makes trouble now. It does so one time in `times`.
+    fn stumbles(&mut self, times: u32) -> bool {
+        self.is_rough && self.random.u32(..times) == 0
+    }
+
+    /// How many of these bytes one read or write moves.
+    fn piece(&mut self, length: usize) -> usize {
+        if length > 0 && self.stumbles(2) {
+            let most = if self.random.bool() { length } else { 3 };
+            return self.random.usize(1..=most.min(length));
+        }
+        length
+    }
+
+    fn hang_up(&mut self, link: usize) {
+        let link = &mut self.links[link];
+        if core::mem::take(&mut link.open) {
+            self.nodes[link.node].node.disconnect(link.id);
+        }
+    }
+
     /// Jumps to the next event.
     fn step(&mut self) {
-        let ((at, _), event) = self.events.pop_first().expect("something goes on");
-        self.now = self.now.max(at);
+        let ((at, number), event) = self.events.pop_first().expect("something goes on");
+        if self.now < at {
+            (self.now, self.readings) = (at, 0);
+        }
         match event {
             Event::Wake(waker) => waker.wake(),
             Event::ToClient(link, bytes) => {
@@ -197,12 +307,17 @@ impl State {
                 link.received.extend_from_slice(&bytes);
                 link.reader.take().into_iter().for_each(Waker::wake);
             }
-            Event::ToNode(link, bytes) => {
+            Event::Hangup(link) | Event::ToNode(link, _) => {
                 let until = self.nodes[self.links[link].node].frozen_until;
                 if self.now < until {
-                    let _ = self.plan(until, Event::ToNode(link, bytes));
-                } else if self.links[link].open {
+                    // the event keeps its number, and so its place among the bytes of its link
+                    self.events.insert((until, number), event);
+                } else if let Event::ToNode(_, bytes) = event
+                    && self.links[link].open
+                {
                     self.serve(link, &bytes);
+                } else {
+                    self.hang_up(link);
                 }
             }
         }
@@ -219,6 +334,8 @@ impl State {
         let mut sent = vec![(id, output)];
         sent.extend(core::iter::from_fn(|| node.poll_push()));
         let closed: Vec<_> = core::iter::from_fn(|| node.poll_closed()).collect();
+        // an empty reply would wake the driver, and hide a wake-up that it has lost
+        sent.retain(|(_, bytes)| !self.is_rough || !bytes.is_empty());
         for (id, bytes) in sent {
             let is_it = |link: &Link| link.open && (link.node, link.id) == (index, id);
             if let Some(place) = self.links.iter().position(is_it) {
@@ -252,25 +369,45 @@ impl Runtime for Hosts {
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        if self.state().is_rough {
+            self.sleep(self.random(SHORT)).await;
+        }
         let mut state = self.state();
         let node = usize::from(address.port()) - 1;
+        if state.now < state.nodes[node].refuses_until {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let id = state.nodes[node].node.connect().map_err(io::Error::other)?;
         state.links.push(Link {
             node,
             id,
             open: true,
+            broken: false,
+            full_until: Duration::ZERO,
             to_node: Duration::ZERO,
             to_client: Duration::ZERO,
             input: BytesMut::new(),
             received: BytesMut::new(),
             reader: None,
+            writer: None,
         });
         let link = state.links.len() - 1;
         Ok(Box::new(End(self.clone(), link)))
     }
 
-    fn spawn(&self, task: Task) {
-        self.0.executor.spawn(task).detach();
+    fn spawn(&self, mut task: Task) {
+        let world = self.clone();
+        let late = poll_fn(move |cx| {
+            let mut state = world.state();
+            if state.stumbles(4) {
+                let at = state.now + state.delay();
+                state.plan(at, Event::Wake(cx.waker().clone()));
+                return Poll::Pending;
+            }
+            drop(state);
+            task.as_mut().poll(cx)
+        });
+        self.tasks().push(self.0.executor.spawn(late));
     }
 
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
@@ -282,7 +419,13 @@ impl Runtime for Hosts {
     }
 
     fn now(&self) -> Instant {
-        self.0.origin + self.time()
+        let (now, readings) = {
+            let mut state = self.state();
+            state.readings += 1;
+            (state.now, state.readings)
+        };
+        assert!(readings != BUSY, "a busy loop at {now:?}");
+        self.0.origin + now
     }
 }
 
@@ -336,8 +479,12 @@ struct End(Hosts, usize);
 impl Stream for End {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut state = self.0.state();
+        let length = state.links[self.1].received.len().min(buffer.len());
+        let length = state.piece(length);
         let link = &mut state.links[self.1];
-        let length = link.received.len().min(buffer.len());
+        if link.broken {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         if length == 0 && link.open {
             link.reader = Some(cx.waker().clone());
             return Poll::Pending;
@@ -346,8 +493,23 @@ impl Stream for End {
         Poll::Ready(Ok(length))
     }
 
-    fn poll_write(&mut self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.0.state();
+        if state.links[self.1].broken {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        let full_until = state.links[self.1].full_until;
+        if state.now < full_until {
+            let planned = state.plan(full_until, Event::Wake(cx.waker().clone()));
+            if let Some(former) = state.links[self.1].writer.replace(planned) {
+                state.events.remove(&former);
+            }
+            return Poll::Pending;
+        }
+        if state.stumbles(8) {
+            state.links[self.1].full_until = state.now + state.delay();
+        }
+        let bytes = &bytes[..state.piece(bytes.len())];
         let at = state.links[self.1].to_node.max(state.now + state.delay());
         state.links[self.1].to_node = at;
         state.plan(at, Event::ToNode(self.1, bytes.into()));
@@ -358,9 +520,11 @@ impl Stream for End {
 impl Drop for End {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        let (node, id) = (state.links[self.1].node, state.links[self.1].id);
-        if core::mem::take(&mut state.links[self.1].open) {
-            state.nodes[node].node.disconnect(id);
+        if state.is_rough {
+            let at = state.links[self.1].to_node.max(state.now);
+            state.plan(at, Event::Hangup(self.1));
+        } else {
+            state.hang_up(self.1);
         }
     }
 }
