@@ -115,7 +115,8 @@ impl Guard {
     /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on. Returns the new end of
     /// validity.
     ///
-    /// This never shortens a lease. To end the lock earlier, release it.
+    /// This never shortens a lease. To end the lock earlier, release it. If several calls overlap, only the `ttl` of the last
+    /// one counts, so an earlier call may return an earlier end than it has asked for.
     ///
     /// # Errors
     /// If too few nodes have renewed the lease, the lock is held until [`valid_until`](Self::valid_until), as before. Other
