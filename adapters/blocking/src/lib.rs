@@ -239,7 +239,8 @@ impl BlockingGuard {
         self.guard.detach()
     }
 
-    /// Renews the lease, which then lasts for `ttl` from now. Returns the new end of validity.
+    /// Renews the lease, which then lasts for `ttl` from now. Returns the new end of validity. If several calls overlap, only
+    /// the `ttl` of the last one counts.
     ///
     /// # Errors
     /// Too few nodes have renewed the lease, or the lock is lost.
