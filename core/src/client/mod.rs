@@ -453,7 +453,7 @@ impl CoreClient {
         let cx = &mut self.locks.cx;
         for node in cx.busy {
             let link = self.links.get(node.index());
-            if link.is_none_or(|link| link.session.in_flight() < cx.batch()) {
+            if link.is_none_or(|link| link.session.in_flight() < cx.busy_from(node)) {
                 cx.busy.remove(node);
             }
         }
@@ -619,6 +619,7 @@ impl CoreClient {
                 .send(now, NodeRequest::Replicas, &self.replicas);
         }
         if link.session.in_flight() >= self.locks.cx.batch() {
+            // `use_room` checks this more exactly
             self.locks.cx.busy.insert(node);
         }
         if was_idle {

@@ -36,7 +36,7 @@ pub(crate) struct Context {
     pub(crate) random: Random,
     pub(crate) releases: Slab<PendingRelease>,
     pub(crate) renewals: Renewals,
-    /// Nodes that owe the answers to at least [`batch`](Self::batch) commands.
+    /// Nodes that owe many answers; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
     /// Locks whose next round waits for room, in the order in which they began to wait for it.
     pub(crate) waiting_rounds: Backlog,
@@ -128,6 +128,12 @@ impl Context {
     /// [`Limits::in_flight`](crate::Limits) that acquires may use.
     pub(crate) fn batch(&self) -> usize {
         self.config.limits.in_flight / 4
+    }
+
+    /// The number of unanswered commands at which a node is busy. Up to a batch of renewals does not count: a client with many
+    /// locks has that many open for seconds.
+    pub(crate) fn busy_from(&self, node: NodeId) -> usize {
+        self.batch() + self.renewals.open_on(node).min(self.batch())
     }
 
     /// Says for each group whether a waiter may start a round now. A group without a quorum has room: its rounds end at once.

@@ -39,10 +39,15 @@ impl Renewals {
         *unanswered = unanswered.saturating_sub(1);
     }
 
+    /// The number of renewals that a node has not answered yet.
+    pub(crate) fn open_on(&self, node: NodeId) -> usize {
+        self.unanswered.get(&node).copied().unwrap_or(0)
+    }
+
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.
     pub(crate) fn have_room(&self, group: Group, locks: usize) -> bool {
         let most = LEAST.max(locks / SHARE);
-        let is_full = |node: &NodeId| self.unanswered.get(node).is_some_and(|it| *it >= most);
+        let is_full = |node: &NodeId| self.open_on(*node) >= most;
         group.suffices_without(group.voters.iter().filter(is_full).collect())
     }
 }

@@ -839,6 +839,25 @@ fn renewals_are_sent_despite_the_limit_on_open_commands() {
     assert!(wire.sent().contains("first"), "the renewal was sent");
 }
 
+/// Otherwise a client with many locks would get no new one while it renews them.
+#[test]
+fn an_open_renewal_does_not_hold_up_a_waiter() {
+    let mut config = config(1);
+    config.limits.in_flight = 4;
+    let mut wire = Wire::ready(config);
+    let request = |key: &'static str| AcquireRequest {
+        wait: Wait::Forever,
+        ..AcquireRequest::new(key, Ttl::from_millis(900))
+    };
+    wire.client.acquire(wire.now, request("held")).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:1\r\n:0\r\n:0\r\n");
+    wire.to(at(301));
+    assert!(wire.sent().contains("held"), "the renewal was sent");
+    wire.client.acquire(wire.now, request("new")).unwrap();
+    assert!(wire.sent().contains("new"));
+}
+
 #[test]
 fn locks_that_were_acquired_together_are_renewed_one_after_the_other() {
     let mut world = World::new(3);
