@@ -451,6 +451,9 @@ impl CoreClient {
     /// Notes which nodes are not busy any more, and starts rounds that have waited. Returns true if there are new commands.
     fn use_room(&mut self) -> bool {
         let cx = &mut self.locks.cx;
+        if cx.busy.is_empty() && cx.waiting_rounds.is_empty() {
+            return false;
+        }
         for node in cx.busy {
             let link = self.links.get(node.index());
             if link.is_none_or(|link| link.session.in_flight() < cx.busy_from(node)) {

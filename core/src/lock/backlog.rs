@@ -36,6 +36,11 @@ impl Backlog {
             queue.set(lock, Instant::NEVER);
         }
     }
+
+    /// If this is true, no lock waits.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 #[cfg(test)]
@@ -60,7 +65,7 @@ mod tests {
         backlog.forget(9);
         let order = [(); 3].map(|()| backlog.next(|_| true));
         assert_eq!(order, [Some(8), Some(7), None]);
-        assert_eq!(backlog, Backlog::default(), "its memory is free");
+        assert!(backlog.is_empty());
     }
 
     #[test]
