@@ -435,10 +435,8 @@ impl Locks {
 
     /// Returns what to do next. [`NextStep::Sleep`] comes last, when there is nothing else to do.
     pub fn poll(&mut self) -> NextStep {
-        if self.cx.commands.is_empty() {
-            self.start_waiting_rounds();
-        }
         if let Some(command) = self.cx.commands.pop_front() {
+            self.start_waiting_rounds();
             return NextStep::Send(command);
         }
         match self.cx.events.pop_front() {

@@ -1,6 +1,6 @@
 //! Acquiring a lock: rounds and their votes, nodes that come and go, and several clients at once.
 
-use quorlock_core::commands::{NodeState, Operation};
+use quorlock_core::commands::{NextStep, NodeState, Operation};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::{
     AcquireRequest, Event, Fairness, Keys, Problem, RequestError, Ttl, TtlError, Wait,
@@ -951,4 +951,20 @@ fn a_slow_node_that_freezes_does_not_hold_the_waiter_up() {
         matches!(world.poll_event(), Some(Event::Acquired(_)))
     });
     assert!(granted.is_some());
+}
+
+/// `Locks` does not know how many answers are open, so only commands that were not polled hold a waiter up.
+#[test]
+fn waiters_that_found_no_room_ask_when_the_earlier_commands_are_polled() {
+    let mut config = config(3);
+    config.limits.in_flight = 4;
+    let mut world = World::with(&config);
+    for key in ["first", "second", "third"] {
+        world.acquire_key(key, Wait::Forever);
+    }
+    for _ in 0..3 {
+        assert_eq!(world.set.poll_timeout(), Some(world.now));
+        assert!(matches!(world.set.poll(), NextStep::Send(_)));
+    }
+    assert!(matches!(world.set.poll(), NextStep::Sleep(_)));
 }
