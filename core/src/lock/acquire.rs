@@ -202,7 +202,7 @@ impl Acquisition {
     }
 
     /// Starts the round that has waited for room, unless the caller will give up before it can end. If the overload lasts, the
-    /// oldest waiter is always about to give up, and no round would win.
+    /// first waiter is always about to give up, and no round would win.
     pub(crate) fn use_room(&mut self, cx: &mut Context) -> Next {
         // the last round may have been an exception, so only a waiter that has used half of its time is left out
         let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));

@@ -124,8 +124,8 @@ impl Context {
         }
     }
 
-    /// Waiters start no rounds while this many commands are unsent, or unanswered. Then the two together stay within the half of
-    /// [`Limits::in_flight`](crate::Limits) that acquires may use.
+    /// Waiters start no rounds while this many commands are unsent, or this many are unanswered. Acquires may use half of
+    /// [`Limits::in_flight`](crate::Limits), which is room for both.
     pub(crate) fn batch(&self) -> usize {
         self.config.limits.in_flight / 4
     }

@@ -73,7 +73,7 @@ pub struct Settings {
     /// After a client has polled, it does other work for up to this time. Then it handles everything that has happened, and only
     /// then polls again. `None`: it polls after each call.
     pub busy: Option<Duration>,
-    /// The most bytes on their way to a node on one connection, until the faults are over. Then the socket is full.
+    /// A socket is full when this many bytes are on their way to its node. There is no limit when the faults are over.
     pub socket: usize,
     /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
     pub forbidden: (Members, &'static [&'static str]),

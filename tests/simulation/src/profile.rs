@@ -22,8 +22,8 @@ pub enum Profile {
     /// As `Cluster`, but clients do not wait for replicas.
     ClusterUnheard,
     /// As `Tickets`, but many applications share each client and ask at the same time, for up to 40 keys. Clients handle many
-    /// calls and replies before they poll, as the driver does under load. Their sockets fill up, and they close while
-    /// the faults go on.
+    /// calls and replies before they poll, as the driver does under load. Their sockets fill up, and they close while the faults
+    /// go on.
     Crowded,
     /// Replicas lag and replace their nodes. A grant counts only if enough replicas have the lock.
     Failovers,

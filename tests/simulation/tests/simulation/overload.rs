@@ -62,8 +62,8 @@ fn all_waiters_of_a_burst_get_their_locks() {
     assert_eq!(grants(&plan(Duration::ZERO, MS * 400)), LOCKS.into());
 }
 
-/// The oldest waiter is always about to give up. A round for it would be wasted. The client gets 536 locks in these 120 ms, and
-/// only 160 if it always serves the first waiter.
+/// The first waiter is always about to give up. A round for it would be wasted. The client gets 536 locks in these 120 ms, and
+/// only 160 if it starts such rounds.
 #[test]
 fn lasting_overload_does_not_stop_the_grants() {
     assert!(grants(&plan(MS / 10, MS * 20)) >= 450);
