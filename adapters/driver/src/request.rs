@@ -72,8 +72,8 @@ impl Request {
         self
     }
 
-    /// Asks every node once. Also fails if the nodes owe this client thousands of answers: for so large a batch of locks, use
-    /// [`acquire_within`](Self::acquire_within).
+    /// Asks every node once. This takes at most half of the lease, and at most
+    /// [`Timing::round_timeout`](quorlock_core::Timing::round_timeout), even if the nodes are busy with other locks.
     ///
     /// # Errors
     /// See [`AcquireError`].

@@ -106,6 +106,8 @@ pub(crate) struct RetryPlan {
     pub(super) held_on: NodeSet,
     /// A node has named this waiter as the next one in its queue.
     pub(super) our_turn: bool,
+    /// The nodes are busy. The round starts when they have room, and at `at` the lock gives up.
+    pub(super) no_room: bool,
 }
 
 impl RetryPlan {
@@ -116,6 +118,7 @@ impl RetryPlan {
             no_quorum: false,
             held_on: NodeSet::EMPTY,
             our_turn: false,
+            no_room: false,
         }
     }
 }
@@ -173,6 +176,9 @@ impl Acquisition {
         match &self.state {
             State::Acquiring(_) => self.on_round_timeout(cx, is_late),
             State::BackingOff(_) if is_late => self.fail_between_rounds(cx, None),
+            State::BackingOff(plan) if plan.no_room => {
+                Next::FailQueued(Some(AcquireFailure::Unreachable))
+            }
             State::BackingOff(_) => self.start_round(cx),
             State::Queued(_) => Next::FailQueued(None),
         }
@@ -180,16 +186,26 @@ impl Acquisition {
 
     /// Asks every node that can vote, all at the same time.
     ///
-    /// If the nodes are busy, a waiter first waits for room. Otherwise each node would refuse the commands of other waiters, and
-    /// the nodes would spend their time on rounds that can't win.
+    /// If the nodes are busy, the lock first waits for room. Otherwise each node would refuse the commands of other locks, and the
+    /// nodes would spend their time on rounds that can't win.
     pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
+        let ends = cx.round_end(self.request.ttl);
+        self.start_round_until(cx, ends)
+    }
+
+    fn start_round_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
-        if self.request.wait != Wait::Try
-            && let group = cx.group(&self.request.keys, cx.nodes.granting)
-            && !cx.room()(group)
-        {
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        if !cx.room()(group) {
             cx.waiting_rounds.wait(self.id.index(), group, cx.now);
-            self.state = State::BackingOff(RetryPlan::at(Instant::NEVER));
+            let gives_up_at = match self.request.wait {
+                Wait::Try => ends,
+                Wait::Forever | Wait::Until(_) => self.request.wait.deadline(),
+            };
+            self.state = State::BackingOff(RetryPlan {
+                no_room: true,
+                ..RetryPlan::at(gives_up_at)
+            });
             return Next::Stay;
         }
         if self.request.adopts.is_some() {
@@ -197,19 +213,25 @@ impl Acquisition {
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.silent = NodeSet::EMPTY;
         }
-        let ends = cx.round_end(self.request.ttl);
         self.begin_round(cx, ends, Contest::of(cx.now), None)
     }
 
-    /// Starts the round that has waited for room, unless the caller will give up before it can end. If the overload lasts, the
-    /// first waiter is always about to give up, and no round would win.
-    pub(crate) fn use_room(&mut self, cx: &mut Context) -> Next {
-        // the last round may have been an exception, so only a waiter that has used half of its time is left out
+    /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
+    /// first lock in line is always about to give up, and no round would win.
+    pub(crate) fn on_room(&mut self, cx: &mut Context) -> Next {
+        let State::BackingOff(plan) = self.state else {
+            return Next::Stay;
+        };
+        // the last round may have been an exception, so only a lock that has used half of its time is left out
         let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
-        if self.request.wait.deadline() < cx.now + needed {
+        if plan.at < cx.now + needed {
             return Next::Stay;
         }
-        self.start_round(cx)
+        match self.request.wait {
+            // a single try takes no longer than one round, including its time in line
+            Wait::Try => self.start_round_until(cx, plan.at),
+            Wait::Forever | Wait::Until(_) => self.start_round(cx),
+        }
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.

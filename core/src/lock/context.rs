@@ -124,7 +124,7 @@ impl Context {
         }
     }
 
-    /// Waiters start no rounds while this many commands are unsent, or this many are unanswered. Acquires may use half of
+    /// Locks start no rounds while this many commands are unsent, or this many are unanswered. Acquires may use half of
     /// [`Limits::in_flight`](crate::Limits), which is room for both.
     pub(crate) fn batch(&self) -> usize {
         self.config.limits.in_flight / 4
@@ -136,7 +136,7 @@ impl Context {
         self.batch() + self.renewals.open_on(node).min(self.batch())
     }
 
-    /// Says for each group whether a waiter may start a round now. A group without a quorum has room: its rounds end at once.
+    /// Says for each group whether a lock may start a round now. A group without a quorum has room: its rounds end at once.
     pub(crate) fn room(&self) -> impl Fn(Group) -> bool + use<> {
         let (granting, busy) = (self.nodes.granting, self.busy);
         let may_send = self.commands.len() < self.batch();

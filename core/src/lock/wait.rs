@@ -45,6 +45,7 @@ impl Acquisition {
             no_quorum: reason == AcquireFailure::Unreachable && !round.redirects.any(),
             held_on,
             our_turn,
+            no_room: false,
         });
         Next::Stay
     }
@@ -78,7 +79,7 @@ impl Acquisition {
         let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
             return Next::Stay;
         };
-        if last.freed.contains(node) {
+        if plan.no_room || last.freed.contains(node) {
             return Next::Stay;
         }
         plan.held_on.insert(node);
@@ -196,9 +197,11 @@ impl Acquisition {
         self.try_again(cx.now + pause);
     }
 
-    /// Makes sure that the next round starts at `at` or earlier, if the lock waits for one.
+    /// Makes sure that the next round starts at `at` or earlier, if the lock is in a pause.
     fn try_again(&mut self, at: Instant) {
-        if let State::BackingOff(plan) = &mut self.state {
+        if let State::BackingOff(plan) = &mut self.state
+            && !plan.no_room
+        {
             plan.at = plan.at.min(at);
         }
     }

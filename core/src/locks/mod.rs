@@ -651,7 +651,7 @@ impl Locks {
             && let Some(place) = self.cx.waiting_rounds.next(has_room)
         {
             if let Some(id) = self.table.entries.id_at(place) {
-                self.acquiring(id, Acquisition::use_room);
+                self.acquiring(id, Acquisition::on_room);
             }
         }
     }

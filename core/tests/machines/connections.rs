@@ -8,8 +8,8 @@ use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::server::script;
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    AcquireRequest, Config, Credentials, Event, Instant, LockId, NodeConfig, Output, Problem,
-    RestartCheck, Ttl, Wait,
+    AcquireRequest, CommandError, Config, Credentials, Event, Instant, LockId, NodeConfig, Output,
+    Problem, RestartCheck, Ttl, Wait,
 };
 use quorlock_resp::DecodeLimits;
 
@@ -608,25 +608,64 @@ fn acquire(wire: &mut Wire, key: &str) -> LockId {
     wire.client.acquire(wire.now, request).unwrap()
 }
 
+/// Sends questions until the node takes no more of them. Returns how many it has taken.
+fn fill(wire: &mut Wire) -> usize {
+    wire.events();
+    let is_refused = |_: &usize| {
+        wire.client.inspect(wire.now, "question", 0).unwrap();
+        let Some(Event::Inspected(found)) = wire.events().pop() else {
+            return false;
+        };
+        let refusal = Err(CommandError::NotSent(Problem::Overloaded));
+        assert_eq!(found.nodes, [(node(0), refusal)]);
+        true
+    };
+    (0..10).find(is_refused).unwrap()
+}
+
 #[test]
-fn half_of_the_commands_may_be_acquisitions() {
+fn half_of_the_limit_on_open_commands_is_kept_for_held_locks() {
     for limit in [4, 6, 7] {
-        let mut wire = connected(limit);
-        for index in 0..limit / 2 {
-            acquire(&mut wire, &format!("k{index}"));
-        }
-        assert_eq!(wire.events(), [], "{limit}: sent, not answered");
-        acquire(&mut wire, "more");
+        assert_eq!(fill(&mut connected(limit)), limit / 2);
+    }
+}
+
+#[test]
+fn renewals_are_sent_despite_the_limit_on_open_commands() {
+    let mut wire = connected(4);
+    let lock = acquire(&mut wire, "first");
+    wire.receive(GRANTED);
+    fill(&mut wire);
+    wire.sent();
+    let ttl = Ttl::new(millis(TTL)).unwrap();
+    wire.client.extend(wire.now, lock, ttl).unwrap();
+    assert!(wire.sent().contains("first"), "the renewal was sent");
+}
+
+/// The node answers the first try late, and never answers the second one.
+#[test]
+fn a_single_try_takes_no_longer_than_one_round_including_its_time_in_line() {
+    let mut wire = connected(4);
+    let began = wire.now;
+    for key in ["first", "second", "third"] {
+        acquire(&mut wire, key);
+        assert_eq!(wire.events(), []);
+        wire.to(wire.now + millis(1));
+    }
+    assert!(!wire.sent().contains("second"));
+    wire.to(began + millis(TTL / 10));
+    wire.receive(GRANTED);
+    assert!(wire.sent().contains("second"));
+    wire.events();
+    wire.to(began + millis(TTL / 2));
+    assert_eq!(wire.events(), []);
+    for (after, problem) in [(1, Problem::Silent), (2, Problem::Overloaded)] {
+        wire.to(began + millis(TTL / 2 + after));
         let [Event::AcquireFailed(failed)] = &wire.events()[..] else {
-            panic!("no room for an acquire")
+            panic!("a try has not ended after {after} ms")
         };
         assert_eq!(failed.reason, AcquireFailure::Unreachable);
-        assert_eq!(failed.problems, [(node(0), Problem::Overloaded)]);
-        // a reply makes room for another command
-        wire.receive(GRANTED);
-        wire.events();
-        acquire(&mut wire, "again");
-        assert_eq!(wire.events(), [], "{limit}: room");
+        assert_eq!(failed.problems, [(node(0), problem)]);
     }
 }
 
@@ -661,11 +700,9 @@ fn waiters_ask_a_busy_node_when_it_has_answered_and_in_order() {
 fn releases_are_sent_despite_the_limit_on_open_commands() {
     let mut wire = connected(4);
     let first = acquire(&mut wire, "first");
-    acquire(&mut wire, "second");
     wire.receive(GRANTED);
-    acquire(&mut wire, "third");
+    fill(&mut wire);
     wire.sent();
-    wire.events();
     wire.client.release(wire.now, first).unwrap();
     assert!(wire.sent().contains("first"), "the release was sent");
 }
@@ -677,8 +714,7 @@ fn handovers_are_sent_despite_the_limit_on_open_commands() {
     wire.receive(GRANTED);
     wire.events();
     wire.acquire();
-    acquire(&mut wire, "other");
-    acquire(&mut wire, "third");
+    fill(&mut wire);
     wire.sent();
     wire.client.release(wire.now, first).unwrap();
     let sent = wire.sent();
@@ -688,11 +724,14 @@ fn handovers_are_sent_despite_the_limit_on_open_commands() {
 #[test]
 fn a_waiter_subscribes_despite_the_limit_on_open_commands() {
     let mut wire = connected(4);
+    let other = acquire(&mut wire, "other");
+    wire.receive(GRANTED);
     wire.acquire();
-    acquire(&mut wire, "other");
+    fill(&mut wire);
+    // the release takes the room that the next reply makes
+    wire.client.release(wire.now, other).unwrap();
     wire.sent();
     wire.receive("*3\r\n:0\r\n:500\r\n:0\r\n");
-    acquire(&mut wire, "third");
     assert!(wire.sent().contains("SUBSCRIBE"));
 }
 

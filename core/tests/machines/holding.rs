@@ -2,9 +2,7 @@
 
 use quorlock_core::commands::{Operation, RunId, ServerInfo};
 use quorlock_core::event::{LeaseLostCause, Verdict};
-use quorlock_core::{
-    AcquireRequest, Event, ExtendRequestError, LockId, Problem, Ttl, TtlError, Wait,
-};
+use quorlock_core::{AcquireRequest, Event, ExtendRequestError, LockId, Ttl, TtlError, Wait};
 
 use crate::support::wire::Wire;
 use crate::support::{
@@ -812,31 +810,6 @@ fn hold_many(world: &mut World, count: usize, ttl: Ttl) {
 
 fn commands(world: &mut World) -> Vec<Command> {
     core::iter::from_fn(|| world.next_command()).collect()
-}
-
-#[test]
-fn renewals_are_sent_despite_the_limit_on_open_commands() {
-    let mut config = config(1);
-    config.limits.in_flight = 4;
-    let mut wire = Wire::ready(config);
-    let mut acquire = |key: &'static str| {
-        let request = AcquireRequest::new(key, Ttl::from_millis(900));
-        wire.client.acquire(wire.now, request).unwrap();
-    };
-    acquire("first");
-    acquire("second");
-    wire.receive("*3\r\n:1\r\n:0\r\n:0\r\n");
-    let request = AcquireRequest::new("third", Ttl::from_millis(900));
-    wire.client.acquire(wire.now, request.clone()).unwrap();
-    wire.sent();
-    wire.events();
-    wire.client.acquire(wire.now, request).unwrap();
-    let Some(Event::AcquireFailed(refused)) = wire.events().pop() else {
-        panic!("there is room for another acquisition")
-    };
-    assert_eq!(refused.problems[0].1, Problem::Overloaded);
-    wire.to(at(301));
-    assert!(wire.sent().contains("first"), "the renewal was sent");
 }
 
 /// Otherwise a client with many locks would get no new one while it renews them.

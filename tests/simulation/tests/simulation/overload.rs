@@ -62,6 +62,13 @@ fn all_waiters_of_a_burst_get_their_locks() {
     assert_eq!(grants(&plan(Duration::ZERO, MS * 400)), LOCKS.into());
 }
 
+#[test]
+fn all_single_tries_of_a_burst_get_their_locks() {
+    let mut plan = plan(Duration::ZERO, MS * 500);
+    plan.operations.iter_mut().for_each(|it| it.patience = None);
+    assert_eq!(grants(&plan), LOCKS.into());
+}
+
 /// The first waiter is always about to give up. A round for it would be wasted. The client gets 536 locks in these 120 ms, and
 /// only 160 if it starts such rounds.
 #[test]
