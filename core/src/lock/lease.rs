@@ -262,6 +262,9 @@ impl Lease {
         }
         if !round.refused.is_empty() {
             lease.renew_early(cx);
+        } else if !round.failed.intersection(cx.busy).is_empty() {
+            // these nodes were left out, and get the key after a renewal
+            lease.renew_soon(cx);
         }
         lease
     }
@@ -699,10 +702,14 @@ impl Lease {
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
-            // spread out, so that not all locks act at once
-            let soon = self.lost_at.duration_since(cx.now) / 8;
-            self.renew_by(cx.now + share_of(self.id, soon));
+            self.renew_soon(cx);
         }
+    }
+
+    /// Renews within an eighth of the remaining validity. The time differs between locks, so that not all of them act at once.
+    fn renew_soon(&mut self, cx: &Context) {
+        let soon = self.lost_at.duration_since(cx.now) / 8;
+        self.renew_by(cx.now + share_of(self.id, soon));
     }
 
     /// If a renewal is planned, makes sure that it starts at `at` or earlier.

@@ -69,6 +69,23 @@ fn all_single_tries_of_a_burst_get_their_locks() {
     assert_eq!(grants(&plan), LOCKS.into());
 }
 
+/// Node 2 falls behind, so most locks have a bare quorum. Node 0 freezes before a quarter of the lease is over.
+#[test]
+fn a_node_that_was_left_out_of_a_burst_gets_the_keys_soon() {
+    let mut plan = plan(Duration::ZERO, MS * 2_000);
+    plan.operations.truncate(100);
+    for operation in &mut plan.operations {
+        (operation.auto_extend, operation.hold) = (true, MS * 1_500);
+    }
+    for (node, at, span) in [(2, BEGIN, MS * 30), (0, BEGIN + MS * 200, MS * 2_000)] {
+        let kind = FaultKind::NodePause { node, span };
+        plan.faults.push(Fault { at, kind });
+    }
+    let outcome = run(&plan);
+    assert_eq!(outcome.violation, None);
+    assert_eq!((outcome.tally.acquired, outcome.tally.lost), (100, 0));
+}
+
 /// The first waiter is always about to give up. A round for it would be wasted. The client gets 536 locks in these 120 ms, and
 /// only 160 if it starts such rounds.
 #[test]
