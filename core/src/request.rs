@@ -203,11 +203,16 @@ pub enum RequestError {
         max: usize,
     },
     /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows.
-    /// [`inspect`](crate::CoreClient::inspect) also returns this if too many questions are open.
     #[error(
         "this client has reached its limit of {limit} locks: release some, or raise `limits.locks`"
     )]
     TooManyLocks {
+        /// The limit.
+        limit: usize,
+    },
+    /// [`Limits::in_flight`](crate::Limits::in_flight) calls of [`inspect`](crate::CoreClient::inspect) have no result yet.
+    #[error("{limit} calls of `inspect` are open: wait for their results, and then ask again")]
+    TooManyInspections {
         /// The limit.
         limit: usize,
     },

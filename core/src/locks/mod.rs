@@ -251,7 +251,7 @@ impl Locks {
         self.closing.check()?;
         check_keys(&self.cx.config, &key)?;
         if self.inspections.len() >= limit {
-            return Err(RequestError::TooManyLocks { limit });
+            return Err(RequestError::TooManyInspections { limit });
         }
         self.inspections.start(&mut self.cx, key, user_data);
         Ok(())

@@ -7,7 +7,7 @@ use quorlock_core::{
     event::{Holder, Inspected},
 };
 
-use crate::support::{World, at, millis, node};
+use crate::support::{World, at, config, millis, node};
 
 fn stored(owner: &'static str) -> StoredLock {
     StoredLock {
@@ -88,4 +88,16 @@ fn a_client_that_closes_answers_what_is_open() {
     assert!(matches!(world.event(), Event::Closed(_)));
     let late = world.set.inspect(world.now, "key", 0);
     assert_eq!(late, Err(RequestError::Closed));
+}
+
+#[test]
+fn open_questions_are_limited() {
+    let mut config = config(1);
+    config.limits.in_flight = 4;
+    let mut world = World::with(&config);
+    for _ in 0..4 {
+        world.set.inspect(world.now, "key", 0).unwrap();
+    }
+    let refused = world.set.inspect(world.now, "key", 0);
+    assert_eq!(refused, Err(RequestError::TooManyInspections { limit: 4 }));
 }
