@@ -363,3 +363,17 @@ impl Request {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorlock_core::server::counter;
+
+    use super::key_name;
+
+    #[test]
+    fn some_keys_share_their_checksum() {
+        let of = |key| counter(key_name(key).as_bytes());
+        assert_eq!([4, 5, 6].map(of), [0, 0, 1].map(of));
+        assert_ne!(of(0), of(1));
+    }
+}

@@ -430,11 +430,19 @@ pub(super) enum Step {
     Look,
 }
 
+/// The order of events that have the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Ordinary,
+    /// A reply that has arrived must not time out.
+    Timer,
+    Poll,
+}
+
 #[derive(Debug)]
 struct Entry {
     at: u64,
-    /// Arrivals come before timers: a reply that has arrived must not time out. Polls come last.
-    rank: (bool, bool),
+    rank: Rank,
     number: u64,
     what: What,
 }
@@ -471,12 +479,16 @@ impl Queue {
     /// Adds an event. Events at the same time come in the order in which they were added, except for timers and polls.
     pub(super) fn push(&mut self, at: u64, what: What) {
         self.number += 1;
+        let rank = if matches!(what, What::Poll { .. }) {
+            Rank::Poll
+        } else if matches!(what, What::Timer { .. } | What::WaitOver { .. }) {
+            Rank::Timer
+        } else {
+            Rank::Ordinary
+        };
         self.heap.push(Entry {
             at,
-            rank: (
-                matches!(what, What::Poll { .. }),
-                matches!(what, What::Timer { .. } | What::WaitOver { .. }),
-            ),
+            rank,
             number: self.number,
             what,
         });
