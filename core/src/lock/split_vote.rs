@@ -9,7 +9,7 @@
 use core::time::Duration;
 
 use super::round::{Contest, Round};
-use crate::nodes::id::NodeSet;
+use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Decision;
 use crate::time::Instant;
 
@@ -80,6 +80,11 @@ impl Contest {
 }
 
 impl Round {
+    /// The first of the nodes that rivals have.
+    pub(super) fn first_rival(&self) -> Option<NodeId> {
+        self.contest.rivals.iter().next()
+    }
+
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
         if self.contest.patience_ends == Instant::NEVER {
@@ -147,7 +152,6 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
 mod tests {
     use super::*;
     use crate::lock::round::Vote;
-    use crate::nodes::id::NodeId;
     use crate::owner::{ClientId, Owner};
     use crate::quorum::Group;
     use alloc::string::String;

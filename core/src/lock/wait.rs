@@ -25,6 +25,10 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
+/// The pause after a message is this many times as long while a rival keeps its votes. The message of the first node ends the
+/// pause, unless that node has frozen.
+const DURING_SPLIT_VOTE: u32 = 100;
+
 impl Acquisition {
     /// Waits for the next round after a lost one.
     pub(crate) fn back_off(&mut self, cx: &mut Context, reason: AcquireFailure) -> Next {
@@ -163,7 +167,7 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            let longest = cx.round_time() * self.history_mut().contention.wake();
+            let longest = cx.round_time() * self.rounds_to_wait(held_on);
             cx.now + cx.random.up_to(longest)
         };
         if at == cx.now && held_on.is_empty() {
@@ -172,6 +176,19 @@ impl Acquisition {
         }
         self.try_again(at);
         Next::Stay
+    }
+
+    /// The longest pause after a message, in rounds. Other owners still seem to have the key on the nodes `held_on`.
+    ///
+    /// A rival that has the first node keeps its votes, and needs the nodes that the other rivals release. If a crowd asked for
+    /// these nodes at once, it would split their votes again, and each release would wake it again.
+    fn rounds_to_wait(&mut self, held_on: NodeSet) -> u32 {
+        let history = self.history_mut();
+        let rivals = history.contention.wake();
+        match history.last_round.and_then(|round| round.first_rival()) {
+            Some(first) if held_on.contains(first) => rivals * DURING_SPLIT_VOTE,
+            Some(_) | None => rivals,
+        }
     }
 
     /// These nodes now report releases. A lock that they refused before may already be free.

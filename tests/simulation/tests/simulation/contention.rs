@@ -4,7 +4,8 @@ use core::time::Duration;
 
 use quorlock_core::{Fairness, RestartCheck, Timing};
 use quorlock_simulation::plan::{
-    Clock, Distance, Ending, Fault, FaultKind, Finish, Network, Operation, Plan, Replicas, Settings,
+    Clock, Distance, Ending, Fault, FaultKind, Finish, Network, Operation, Plan, Replicas,
+    Settings, Weather,
 };
 use quorlock_simulation::run;
 
@@ -181,4 +182,29 @@ fn i06_exactly_one_of_several_single_tries_gets_the_lock() {
         won += outcome.tally.acquired;
     }
     println!("one client got the lock in {won} of {TIMES} times");
+}
+
+/// Each release wakes all clients, and their first rounds split the votes.
+#[test]
+fn a_hundred_clients_get_one_lock_one_after_the_other() {
+    let mut plan = plan(1, 100, 5);
+    plan.network = Network::Varying(Weather {
+        usual: ms(1) / 2,
+        slow_one_in: 0,
+        longest: ms(1) / 2,
+        cut_one_in: 0,
+        break_one_in: 0,
+        error_one_in: 0,
+    });
+    let wants = |client| Operation {
+        patience: Some(ms(60_000)),
+        hold: ms(1),
+        ..Operation::new(client, BEGIN)
+    };
+    plan.operations = (0..100).map(wants).collect();
+    plan.ending = Ending::Stop {
+        at: BEGIN + ms(500),
+    };
+    let outcome = run(&plan);
+    assert_eq!((outcome.violation, outcome.tally.acquired), (None, 100));
 }
