@@ -68,9 +68,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     permits: Vec<Request>,
-    /// Determines the first permit that a caller tries. Each waiting caller has a clone, so that the next one starts with another
-    /// permit.
-    origin: Arc<usize>,
+    /// Determines the first permit that a caller tries. Each caller adds one, so that the next one starts with another permit.
+    origin: Arc<AtomicUsize>,
 }
 
 impl Semaphore {
@@ -87,7 +86,9 @@ impl Semaphore {
         let in_order = |permit: Request| permit.fairness(ORDER);
         Self {
             permits: permits.into_iter().map(in_order).collect(),
-            origin: Arc::new(getrandom::u32().unwrap_or_default() as usize),
+            origin: Arc::new(AtomicUsize::new(
+                getrandom::u32().unwrap_or_default() as usize
+            )),
         }
     }
 
@@ -128,8 +129,7 @@ impl Semaphore {
             }
             error
         };
-        let origin = Arc::clone(&self.origin);
-        let first = origin.wrapping_add(Arc::strong_count(&origin)) % self.permits.len();
+        let first = self.origin.fetch_add(1, Ordering::Relaxed) % self.permits.len();
         let (behind, ahead) = self.permits.split_at(first);
         let permits: Vec<&Request> = ahead.iter().chain(behind).collect();
         if patience.is_zero() {

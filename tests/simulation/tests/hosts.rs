@@ -147,6 +147,36 @@ fn without_the_restart_check_a_semaphore_has_more_holders() {
     assert!(!always(|seed| shares_three(seed, RestartCheck::Off)));
 }
 
+/// Each task asks again after its turn, so the number of waiting callers hardly changes.
+#[test]
+fn busy_tasks_of_one_semaphore_use_all_its_permits() {
+    const PERMITS: u32 = 50;
+    const TURNS: u32 = 20;
+    const WORK: Duration = Duration::from_millis(200);
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let permits = Semaphore::new(&client, "gpu", PERMITS);
+    let task = |_| {
+        let (clock, permits) = (world.clone(), permits.clone());
+        world.spawn(async move {
+            for _ in 0..TURNS {
+                let permit = permits.acquire().await.unwrap();
+                clock.sleep(WORK).await;
+                permit.release().await;
+            }
+        })
+    };
+    let tasks: Vec<_> = (0..2 * PERMITS).map(task).collect();
+    world.run(async {
+        for task in tasks {
+            task.await;
+        }
+    });
+    let (took, ideal) = (world.time(), 2 * TURNS * WORK);
+    println!("{took:?} instead of {ideal:?}");
+    assert!(took < ideal * 5 / 4);
+}
+
 /// The largest number of workers that get a lock which a third program has left to them. `adopted`: they use its ticket.
 /// Otherwise they wait for the lock.
 fn most_who_get_it(seed: u64, adopted: bool) -> usize {
