@@ -10,6 +10,7 @@
 
 mod all_or_nothing;
 mod guard;
+mod line;
 mod placement;
 mod request;
 mod semaphore;

@@ -7,9 +7,10 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, Either, select, select_all};
+use futures_util::future::{BoxFuture, Either, FutureExt, select, select_all};
 use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request};
 
+use crate::line::Line;
 use crate::request::{acquire_in_time, closed};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
@@ -40,6 +41,11 @@ const STEP: Duration = Duration::from_millis(500);
 /// traffic would overload the clients when permits change hands quickly.
 const MOST: usize = 8;
 
+/// The most callers of a semaphore and its clones that try other permits, or wait for more than one.
+///
+/// Without a limit, the tries of a few thousand callers would keep the nodes so busy that permits hardly change hands.
+const SEARCHERS: usize = 16;
+
 /// The keys of the permits of a semaphore.
 pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
     (0..permits.max(1)).map(move |number| [name, format!("#{number}").as_bytes()].concat())
@@ -54,7 +60,9 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// first and in up to eight after a while, and tries the other permits in between. So no caller waits for much longer than the
 /// others, but there is no strict order between permits.
 ///
-/// If your program needs permits often, keep the semaphore or a clone of it. Then its tasks wait for different permits.
+/// If your program needs permits often, keep the semaphore or a clone of it. Then its tasks wait for different permits, and only
+/// the 16 that have waited longest try other ones. If thousands of tasks each have a semaphore of their own, their tries overload
+/// the nodes.
 ///
 /// ```no_run
 /// # async fn render(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
@@ -70,6 +78,8 @@ pub struct Semaphore {
     permits: Vec<Request>,
     /// Determines the first permit that a caller tries. Each caller adds one, so that the next one starts with another permit.
     origin: Arc<AtomicUsize>,
+    /// The callers that wait. Those at the front search for a free permit.
+    line: Arc<Line>,
 }
 
 impl Semaphore {
@@ -86,6 +96,7 @@ impl Semaphore {
         let in_order = |permit: Request| permit.fairness(ORDER);
         Self {
             permits: permits.into_iter().map(in_order).collect(),
+            line: Arc::new(Line::new(SEARCHERS)),
             origin: Arc::new(AtomicUsize::new(
                 getrandom::u32().unwrap_or_default() as usize
             )),
@@ -140,9 +151,14 @@ impl Semaphore {
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
-        let mut search = pin!(search(&permits, &waits_for));
+        let place = self.line.join();
+        let mut search = pin!(place.at_front().then(|()| search(&permits, &waits_for)));
+        let pause = |span| {
+            let slept = sleep(&permits, span);
+            Box::pin(place.at_front().then(|()| slept))
+        };
         let mut span = STEP;
-        let mut step = Box::pin(sleep(&permits, span));
+        let mut step = pause(span);
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
@@ -165,7 +181,7 @@ impl Semaphore {
                     }
                     waiting = select_all(all);
                     span *= 2;
-                    step = Box::pin(sleep(&permits, span));
+                    step = pause(span);
                 }
             }
         }

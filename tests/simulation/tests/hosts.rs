@@ -177,6 +177,56 @@ fn busy_tasks_of_one_semaphore_use_all_its_permits() {
     assert!(took < ideal * 5 / 4);
 }
 
+/// Tasks that each wait for a permit, and release it at once.
+fn crowd(world: &Hosts, permits: &Semaphore, size: usize) -> Vec<smol::Task<()>> {
+    let task = |_| {
+        let permits = permits.clone();
+        world.spawn(async move { drop(permits.acquire().await.unwrap()) })
+    };
+    (0..size).map(task).collect()
+}
+
+#[test]
+fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
+    let tries = |size| {
+        let world = Hosts::new(1, 0);
+        let client = world.builder().build().unwrap();
+        let permits = Semaphore::new(&client, "gpu", 10);
+        world.clone().run(async move {
+            let mut held = Vec::new();
+            for _ in 0..10 {
+                held.push(permits.acquire().await.unwrap());
+            }
+            let _crowd = crowd(&world, &permits, size);
+            world.sleep(Duration::from_secs(3)).await;
+            client.metrics().contended
+        })
+    };
+    let (small, large) = (tries(30), tries(300));
+    assert!(large < 2 * small, "{small} and {large} tries");
+}
+
+/// Most callers wait for a permit that stays held, and some of those that search give up.
+#[test]
+fn a_whole_crowd_finds_the_only_free_permit() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let permits = Semaphore::new(&client, "gpu", 20);
+    world.clone().run(async move {
+        let mut held = Vec::new();
+        for _ in 0..20 {
+            held.push(permits.acquire().await.unwrap());
+        }
+        let impatient = crowd(&world, &permits, 30);
+        world.sleep(Duration::from_secs(1)).await;
+        let patient = crowd(&world, &permits, 100);
+        world.sleep(Duration::from_secs(1)).await;
+        drop((impatient, held.pop()));
+        world.sleep(INTERVAL).await;
+        assert!(patient.iter().all(smol::Task::is_finished));
+    });
+}
+
 /// The largest number of workers that get a lock which a third program has left to them. `adopted`: they use its ticket.
 /// Otherwise they wait for the lock.
 fn most_who_get_it(seed: u64, adopted: bool) -> usize {
