@@ -34,8 +34,15 @@ struct Contents<S> {
 #[derive(Default)]
 struct Waiting {
     /// One entry for each waiting future. So a future that is polled by several tasks, or dropped, leaves nothing behind.
+    /// The entries are sorted by their numbers, because thousands of futures may wait for the end of one client.
     wakers: SmallVec<[(u64, Waker); 1]>,
     next: u64,
+}
+
+impl Waiting {
+    fn position(&self, entry: u64) -> Option<usize> {
+        self.wakers.binary_search_by_key(&entry, |(id, _)| *id).ok()
+    }
 }
 
 impl<S> Watched<S> {
@@ -94,14 +101,15 @@ impl<S> Watched<S> {
         if let Some(found) = check(&inner.value) {
             return Poll::Ready(found);
         }
-        let Waiting { wakers, next } = &mut **inner.waiting.get_or_insert_default();
-        let id = *entry.get_or_insert_with(|| {
-            *next += 1;
-            *next
-        });
-        match wakers.iter_mut().find(|(known, _)| *known == id) {
-            Some((_, known)) => mem::swap(known, &mut waker),
-            None => wakers.push((id, waker)),
+        let waiting = inner.waiting.get_or_insert_default();
+        let position = entry.and_then(|id| waiting.position(id));
+        if let Some((_, known)) = position.and_then(|it| waiting.wakers.get_mut(it)) {
+            mem::swap(known, &mut waker);
+        } else {
+            // a future that was woken gets a new number, so that the entries stay sorted
+            waiting.next += 1;
+            *entry = Some(waiting.next);
+            waiting.wakers.push((waiting.next, waker));
         }
         Poll::Pending
     }
@@ -111,8 +119,8 @@ impl<S> Watched<S> {
         let Some(id) = entry else { return };
         let mut inner = self.lock();
         let waker = inner.waiting.as_mut().and_then(|it| {
-            let position = it.wakers.iter().position(|(known, _)| *known == id)?;
-            Some(it.wakers.swap_remove(position))
+            let position = it.position(id)?;
+            Some(it.wakers.remove(position))
         });
         drop(inner);
         drop(waker);
@@ -168,6 +176,25 @@ mod tests {
         watched.update(&mut wakers, |value| *value = 2);
         assert_eq!(wakers.len(), 2);
         assert_eq!(poll(wait.as_mut()), Poll::Ready(2));
+    }
+
+    #[test]
+    fn futures_find_their_entries_in_any_order() {
+        let watched = Watched::new(());
+        let wakers = || watched.lock().waiting.as_ref().map(|it| it.wakers.len());
+        let mut waits = Vec::from([(); 8].map(|()| watched.wait(|()| None::<()>)));
+        while !waits.is_empty() {
+            for _ in 0..2 {
+                for wait in &mut waits {
+                    assert_eq!(poll(Pin::new(wait)), Poll::Pending);
+                }
+                assert_eq!(wakers(), Some(waits.len()));
+            }
+            drop(waits.remove(0));
+            assert_eq!(wakers(), Some(waits.len()));
+            watched.change(|()| {});
+            waits.reverse();
+        }
     }
 
     #[test]
