@@ -237,12 +237,13 @@ pub struct Refusal {
 impl Refusal {
     /// Explains the refusal. Nodes refuse a used ticket even if the lock is free.
     fn why_contended(&self, free_in: Option<Duration>) -> String {
+        let client = if self.held_here { "this" } else { "another" };
         match free_in {
             _ if self.had_ticket => "the ticket was used, or its lease has ended".to_owned(),
             Some(span) => format!(
-                "another client holds it, for {span:.1?} at most unless it extends the lease"
+                "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
-            None => "another client holds it without a time limit".to_owned(),
+            None => format!("{client} client holds it without a time limit"),
         }
     }
 
@@ -366,5 +367,23 @@ mod tests {
              a:1: held by another owner for 3s at most; b:2: no answer): \
              another client holds it, for 3.0s at most unless it extends the lease",
         );
+    }
+
+    #[test]
+    fn an_error_does_not_blame_another_client_for_a_guard_of_this_one() {
+        let refusal = Refusal {
+            keys: Keys::new(["a"]).unwrap(),
+            shard: None,
+            waited: Duration::ZERO,
+            needed: 1,
+            nodes: 1,
+            problems: Box::new([]),
+            held_here: true,
+            had_ticket: false,
+        };
+        for free_in in [None, Some(Duration::from_secs(3))] {
+            let text = refusal.why_contended(free_in);
+            assert!(text.starts_with("this client holds it"), "{text}");
+        }
     }
 }
