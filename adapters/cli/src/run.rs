@@ -274,9 +274,10 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         AcquireError::Contended { .. }
         | AcquireError::Deadline { .. }
         | AcquireError::Expired { .. } => args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new),
-        AcquireError::Closed | AcquireError::Rejected { .. } | AcquireError::Unreachable { .. } => {
-            Exit::UNAVAILABLE
-        }
+        AcquireError::Closed
+        | AcquireError::MayBeDone { .. }
+        | AcquireError::Rejected { .. }
+        | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
     let error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {

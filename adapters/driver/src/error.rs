@@ -95,6 +95,15 @@ pub enum AcquireError {
         /// The keys of the lock.
         keys: Keys,
     },
+    /// Another host may have done the [job](crate::Job), and its mark may have expired since. The lock is free, but this host
+    /// must not run the job.
+    #[error(
+        "{refusal}: the job may be done, and its mark may have expired before this host could check"
+    )]
+    MayBeDone {
+        /// The request. If some nodes had the mark, it names them and the nodes that were silent.
+        refusal: Refusal,
+    },
     /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing rights, or a key
     /// of another type.
     #[error("{refusal}: waiting does not help")]
@@ -111,12 +120,16 @@ pub enum AcquireError {
 }
 
 impl AcquireError {
-    /// Whether another try would fail in the same way.
+    /// Whether another try is wrong: it would fail in the same way, or it could run a job twice.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         matches!(
             self,
-            Self::BadKeys(_) | Self::BadRequest { .. } | Self::Closed | Self::Rejected { .. }
+            Self::BadKeys(_)
+                | Self::BadRequest { .. }
+                | Self::Closed
+                | Self::MayBeDone { .. }
+                | Self::Rejected { .. }
         )
     }
 
@@ -126,6 +139,7 @@ impl AcquireError {
         match self {
             Self::Contended { refusal, .. }
             | Self::Deadline { refusal }
+            | Self::MayBeDone { refusal }
             | Self::Rejected { refusal }
             | Self::Unreachable { refusal } => Some(refusal),
             Self::BadKeys(_) | Self::BadRequest { .. } | Self::Closed | Self::Expired { .. } => {
@@ -139,6 +153,7 @@ impl AcquireError {
         match self {
             Self::Contended { refusal, .. }
             | Self::Deadline { refusal }
+            | Self::MayBeDone { refusal }
             | Self::Rejected { refusal }
             | Self::Unreachable { refusal } => Some(refusal),
             Self::BadKeys(_) | Self::BadRequest { .. } | Self::Closed | Self::Expired { .. } => {

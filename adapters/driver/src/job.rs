@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
+    CommandError, FencingToken, KeysError, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
 };
 
 use crate::client::{Client, LockStatus};
-use crate::error::{AcquireError, RunError};
+use crate::error::{AcquireError, Refusal, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::within;
@@ -166,8 +166,8 @@ impl Job {
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
     /// # Errors
-    /// The nodes refuse the lock permanently, or the lock was lost before the work was done. [`AcquireError::Unreachable`] if
-    /// another host may have done the job, and the nodes that would know were silent until its mark expired.
+    /// The nodes refuse the lock permanently, or the lock was lost before the work was done. [`AcquireError::MayBeDone`] if
+    /// another host may have done the job, and this host could not check that before the mark expired.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -200,7 +200,8 @@ impl Job {
     ///
     /// # Errors
     /// See [`AcquireError`]. It is [`Unreachable`](AcquireError::Unreachable) if some nodes have the mark of the job, and too few
-    /// others answer to know whether the job is done.
+    /// others answer to know whether the job is done. After [`MayBeDone`](AcquireError::MayBeDone), do not call this again
+    /// before the next start of the job.
     pub async fn acquire_within(&self, patience: Duration) -> Result<JobTurn, AcquireError> {
         let keys = self.request.keys()?;
         if self.done_for > Ttl::MAX.as_duration() {
@@ -215,15 +216,17 @@ impl Job {
             Duration::ZERO => PATIENCE,
             span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         };
-        let mut doubt: Option<Doubt> = None;
         let mut tried = self.try_first(patience).await;
+        let is_running = matches!(tried, Err(AcquireError::Contended { .. }));
+        let mut doubt = self.running_at(began).filter(|_| is_running);
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard));
                     };
-                    return Err(self.in_doubt(doubt, began));
+                    let refusal = self.refusal(doubt, began)?;
+                    return Err(AcquireError::MayBeDone { refusal });
                 }
                 Err(error) => error,
             };
@@ -233,10 +236,12 @@ impl Job {
             let waited = self.now().saturating_duration_since(began);
             let left = patience.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
-                if let Some(doubt) =
-                    doubt.filter(|it| self.now() < it.marks_end && !refused.is_final())
+                if let Some(doubt) = doubt.filter(|it| !it.problems.is_empty())
+                    && self.now() < doubt.marks_end
+                    && !refused.is_final()
                 {
-                    return Err(self.in_doubt(doubt, began));
+                    let refusal = self.refusal(doubt, began)?;
+                    return Err(AcquireError::Unreachable { refusal });
                 }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
@@ -256,16 +261,21 @@ impl Job {
         }
     }
 
-    /// The error of a host that does not know whether the job is done, and has waited since `began`.
-    fn in_doubt(&self, doubt: Doubt, began: Instant) -> AcquireError {
+    /// The details of the error of a host that does not know whether the job is done, and has waited since `began`.
+    fn refusal(&self, doubt: Doubt, began: Instant) -> Result<Refusal, KeysError> {
         let waited = self.now().saturating_duration_since(began);
-        match self.request.refusal(waited) {
-            Ok(mut refusal) => {
-                (refusal.problems, refusal.held_here) = (doubt.problems, false);
-                AcquireError::Unreachable { refusal }
-            }
-            Err(error) => error.into(),
-        }
+        Ok(Refusal {
+            problems: doubt.problems,
+            held_here: false,
+            ..self.request.refusal(waited)?
+        })
+    }
+
+    /// The doubt if another host was running the job at this time: it may have succeeded right afterwards, and left the shortest
+    /// mark.
+    fn running_at(&self, at: Instant) -> Option<Doubt> {
+        let shortest = Some(self.rest(Duration::MAX)).filter(|it| !it.is_zero())?;
+        Doubt::new(at, shortest, Box::default())
     }
 
     /// Asks once, which shows soon whether another host runs the job or has done it.
@@ -329,25 +339,41 @@ impl Job {
         if let Holder::Done(left) = status.holder {
             return Some(left);
         }
-        // once the marks have expired, no answer can show whether they were a quorum
+        // once the marks have expired, no answer can show whether there was a quorum of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
-            *doubt = Doubt::of(&status, asked, self.request.client().votes_needed());
+            let marks = Doubt::of_marks(&status, asked, self.request.client().votes_needed());
+            *doubt = marks.or_else(|| match status.holder {
+                Holder::Held { .. } => self.running_at(asked),
+                Holder::Unknown => doubt.take(),
+                Holder::Done(_) | Holder::Free => None,
+            });
         }
         None
     }
 }
 
-/// Some nodes have the mark of a job. With the nodes that have not answered, they may be a quorum. So this host must not run the
-/// job if it gets the lock only because these marks have expired.
+/// A quorum of nodes may have the mark of a job without this host knowing it. So this host must not run the job if it gets the
+/// lock after these marks may have expired.
 struct Doubt {
     /// When the first mark expires, at the earliest.
     marks_end: Instant,
-    /// The nodes that have the mark, and those that have not answered.
+    /// The nodes that have the mark, and those that have not answered. Empty if this host has seen no mark.
     problems: Box<[(String, Problem)]>,
 }
 
 impl Doubt {
-    fn of(status: &LockStatus, asked: Instant, needed: usize) -> Option<Self> {
+    /// Marks that last for `left` from `asked` on.
+    fn new(asked: Instant, left: Duration, problems: Box<[(String, Problem)]>) -> Option<Self> {
+        // the server's clock may be faster than ours
+        let marks_end = asked.checked_add(left / 16 * 15)?;
+        Some(Self {
+            marks_end,
+            problems,
+        })
+    }
+
+    /// The doubt if some nodes have the mark, and the nodes that have not answered could complete a quorum.
+    fn of_marks(status: &LockStatus, asked: Instant, needed: usize) -> Option<Self> {
         let is_mark = |it: &&StoredLock| it.owner.as_deref() == Some(&Owner::DONE.text());
         let answers = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
         let left = answers.filter(is_mark).filter_map(|it| it.left).min()?;
@@ -359,12 +385,6 @@ impl Doubt {
                 Err(CommandError::NotSent(problem)) => Some((name.clone(), problem.clone())),
                 Err(_) => Some((name.clone(), Problem::Silent)),
             });
-        let problems: Box<[_]> = problems.collect();
-        // the server's clock may be faster than ours
-        let marks_end = asked.checked_add(left / 16 * 15)?;
-        (problems.len() >= needed).then_some(Self {
-            marks_end,
-            problems,
-        })
+        Self::new(asked, left, problems.collect()).filter(|it| it.problems.len() >= needed)
     }
 }

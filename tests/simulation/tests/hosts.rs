@@ -8,11 +8,12 @@
 )]
 
 use core::convert::Infallible;
+use core::pin::pin;
 use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
-use quorlock_driver::{Client, JobRun, RestartCheck};
+use quorlock_driver::{AcquireError, Client, JobRun, RestartCheck, RunError};
 use quorlock_groups::Semaphore;
 use quorlock_simulation::hosts::Hosts;
 
@@ -104,6 +105,55 @@ fn without_the_mark_the_job_runs_more_often() {
 #[test]
 fn if_a_majority_forgets_the_job_runs_more_often() {
     assert!(!always(|seed| is_done_once(seed, true, &[0, 1])));
+}
+
+/// A second host comes while the first one runs a job for 5 s. After `awake`, its task does not run for `asleep`.
+fn second_host(first_run: Result<(), ()>, awake: Duration, asleep: Duration) -> JobResult {
+    let world = Hosts::new(3, 0);
+    let [first, second] = [(); 2].map(|()| {
+        let client = world.builder().build().unwrap();
+        client.job("job").every(INTERVAL)
+    });
+    let clock = world.clone();
+    let _first = world.spawn(first.run(async move {
+        clock.sleep(Duration::from_secs(5)).await;
+        first_run
+    }));
+    world.clone().run(async move {
+        world.sleep(Duration::from_secs(1)).await;
+        let mut run = pin!(second.run(async { Ok(()) }));
+        let interrupted = async {
+            world.sleep(awake).await;
+            None
+        };
+        let early = smol::future::or(async { Some(run.as_mut().await) }, interrupted);
+        assert_eq!(early.await, None);
+        world.sleep(asleep).await;
+        run.await
+    })
+}
+
+type JobResult = Result<JobRun<(), ()>, RunError>;
+
+/// The host is interrupted before its first answer, or after it has seen the other host.
+#[test]
+fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
+    for awake in [Duration::ZERO, Duration::from_secs(2)] {
+        let result = second_host(Ok(()), awake, INTERVAL * 3 / 5);
+        let is_in_doubt = matches!(
+            result,
+            Err(RunError::Acquire(AcquireError::MayBeDone { .. }))
+        );
+        assert!(is_in_doubt, "{awake:?}: {result:?}");
+    }
+}
+
+#[test]
+fn a_host_that_is_a_little_late_takes_over_a_failed_job() {
+    for awake in [Duration::ZERO, Duration::from_secs(2)] {
+        let result = second_host(Err(()), awake, INTERVAL / 12);
+        assert_eq!(result, Ok(JobRun::Done(())), "{awake:?}");
+    }
 }
 
 /// Whether at most three of eight hosts hold one of three permits at any time.
