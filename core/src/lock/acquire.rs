@@ -59,6 +59,8 @@ pub(crate) struct Acquisition {
     id: Id,
     pub(crate) request: AcquireRequest,
     requested: Instant,
+    /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
+    received: Instant,
     /// `None` without fair queues.
     pub(crate) places: Option<Places>,
     pub(crate) state: State,
@@ -135,6 +137,7 @@ impl Acquisition {
             id,
             places: request.place(&cx.config).map(Places::lasting),
             requested: request.requested.map_or(cx.now, |at| at.min(cx.now)),
+            received: cx.now,
             request,
             state: State::BackingOff(RetryPlan::at(cx.now)),
             attempt: 0,
@@ -741,18 +744,19 @@ impl Acquisition {
             round.contest.patience_ends = Instant::NEVER;
             return self.decide(cx);
         }
-        let mut round = *round;
+        let (open, mut round) = (*round, *round);
         round.expire();
         if !is_late {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // a round that has just begun has few answers, so report why the previous round failed
-        let is_young = cx.now.duration_since(round.started) < cx.config.timing.stall_after;
-        let judged = self
-            .history()
-            .last_round
-            .filter(|_| is_young)
+        // A round that has just begun has few answers. So report why the previous round failed, or that the lock has spent most
+        // of its time in a queue.
+        let age = cx.now.duration_since(round.started);
+        let was_queued = age < round.started.duration_since(self.received);
+        let earlier = self.history().last_round.or(was_queued.then_some(open));
+        let judged = earlier
+            .filter(|_| age < cx.config.timing.stall_after)
             .unwrap_or(round);
         let reason = self.failure(cx, &judged);
         self.fail(cx, &judged, reason)

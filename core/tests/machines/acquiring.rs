@@ -313,6 +313,28 @@ fn a_new_round_without_replies_does_not_hide_why_the_last_one_failed() {
     assert_eq!(failed_at(1_000), AcquireFailure::Unreachable);
 }
 
+/// The waiter spends its time behind another lock of its client.
+#[test]
+fn a_first_round_just_before_the_deadline_does_not_blame_the_nodes() {
+    let failed_after_turn_at = |turn| {
+        let mut world = World::new(1);
+        let holder = world.hold();
+        world.acquire(Wait::Until(at(100)));
+        world.run_to(turn);
+        world.set.cancel(world.now, holder);
+        world.command(Operation::HandOver);
+        world.run_to(100);
+        let failed = failure(world.event());
+        (failed.reason, failed.problems)
+    };
+    assert_eq!(failed_after_turn_at(99), (AcquireFailure::Deadline, vec![]));
+    let silent = vec![(node(0), Problem::Silent)];
+    assert_eq!(
+        failed_after_turn_at(1),
+        (AcquireFailure::Unreachable, silent)
+    );
+}
+
 #[test]
 fn locks_are_limited_and_so_are_releases_on_their_way() {
     let mut config = config(1);
