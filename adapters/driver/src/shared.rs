@@ -214,7 +214,7 @@ impl ClientState {
             Submission::Acquire(request, state) => match shared.acquire(now, request) {
                 Ok(lock) => {
                     state.progress.update(wakers, |progress| progress.id = lock);
-                    // a lock of several keys is in no queue, so `is_queued` can't tell
+                    // a lock of several keys is not in the queues of its keys, so `is_queued` can't tell
                     if state.keys.are_several() || shared.core.is_queued(lock) {
                         self.outcomes.put(&state, Outcome::MayBeHeldHere, wakers);
                     }

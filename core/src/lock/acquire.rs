@@ -58,7 +58,7 @@ const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 pub(crate) struct Acquisition {
     id: Id,
     pub(crate) request: AcquireRequest,
-    requested: Instant,
+    pub(crate) requested: Instant,
     /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
     received: Instant,
     /// `None` without fair queues.
@@ -93,9 +93,13 @@ pub(crate) enum Next {
     FailQueued(Option<AcquireFailure>),
     /// The open round has won. A [lease](Acquisition::lease) replaces the acquisition.
     Granted(Validity),
+    /// A round was lost, and the lock waits for the next one.
+    Paused,
     Stay,
     /// A round was lost for this reason. The lock must subscribe to releases before it waits.
     Subscribe(AcquireFailure),
+    /// A waiter for several keys wants to start a round. It needs the latch of each key.
+    TakeLatches,
 }
 
 /// When the next round starts, and what can start it earlier.
@@ -187,11 +191,42 @@ impl Acquisition {
         }
     }
 
+    /// Whether the lock waits for other locks of this client. An adoption does not, because they are waiting for that very lock.
+    pub(crate) fn waits_in_client(&self) -> bool {
+        self.request.wait != Wait::Try && self.request.adopts.is_none()
+    }
+
+    /// Whether the lock may start a round only if it has the latch of each of its keys.
+    pub(crate) fn needs_latches(&self) -> bool {
+        self.request.keys.are_several() && self.waits_in_client()
+    }
+
+    /// Lets the timer start the next round.
+    pub(crate) const fn pause_until(&mut self, at: Instant) {
+        self.state = State::BackingOff(RetryPlan::at(at));
+    }
+
+    /// Waits for a latch. From now on, an earlier outage is not the reason why the lock has to wait.
+    pub(crate) fn sleep(&mut self) {
+        if let Some(history) = &mut self.history {
+            history.last_round.take_if(|it| it.refused.is_empty());
+        }
+        self.pause_until(Instant::NEVER);
+    }
+
+    /// Starts a round, or asks for the latches that it needs.
+    pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
+        if self.needs_latches() {
+            return Next::TakeLatches;
+        }
+        self.ask_nodes(cx)
+    }
+
     /// Asks every node that can vote, all at the same time.
     ///
     /// If the nodes are busy, the lock first waits for room. Otherwise each node would refuse the commands of other locks, and the
     /// nodes would spend their time on rounds that can't win.
-    pub(crate) fn start_round(&mut self, cx: &mut Context) -> Next {
+    pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
         self.start_round_until(cx, ends)
     }
@@ -239,6 +274,10 @@ impl Acquisition {
 
     /// Takes the lock over from another lock of this client, which ends with this release.
     pub(crate) fn take_over(&mut self, cx: &mut Context, mut release: PendingRelease) -> Next {
+        if self.request.keys.are_several() {
+            cx.start_release(release);
+            return self.start_round(cx);
+        }
         if release.queue.is_some() {
             // without a place, a later waiter could get the lock between the release and our acquire
             let place = self.take_place(cx, release.asked);

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use core::time::Duration;
 
 use super::backlog::Backlog;
+use super::contention::MAX_RIVALS;
 use super::release::PendingRelease;
 use super::renewals::Renewals;
 use super::round::{AcquireWindow, Round};
@@ -105,6 +106,11 @@ impl Context {
     /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a connection.
     pub(crate) fn round_time(&self) -> Duration {
         self.round_took.min(self.config.timing.retry.first)
+    }
+
+    /// When a head start for other clients ends. It is at least the longest pause with which they react to a release.
+    pub(crate) fn head_start(&mut self) -> Instant {
+        self.now + self.random.jitter(self.round_time() * 2 * MAX_RIVALS)
     }
 
     /// Adds a node of the cluster that was just found. `None` if the client already has [`MAX_NODES`](crate::MAX_NODES).

@@ -51,7 +51,7 @@ impl Acquisition {
             our_turn,
             no_room: false,
         });
-        Next::Stay
+        Next::Paused
     }
 
     fn pause(&self, cx: &mut Context, held_on: NodeSet, reason: AcquireFailure) -> Duration {
@@ -101,6 +101,7 @@ impl Acquisition {
             let reason = self.failure(cx, &last);
             plan.at = cx.now + self.pause(cx, plan.held_on, reason);
             self.state = State::BackingOff(plan);
+            return Next::Paused;
         }
         Next::Stay
     }

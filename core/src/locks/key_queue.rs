@@ -4,8 +4,9 @@
 //! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its
 //! queue when a second lock wants it, when a lock subscribes to its releases, or when another key has the same checksum.
 //!
-//! A lock of several keys does not wait in these queues. Otherwise, two such locks could each be at the front of one queue and
-//! wait for the other. It holds nothing while it waits.
+//! A lock of several keys does not wait in the queues of its keys. Otherwise, two such locks could each be at the front of one
+//! queue and wait for the other. Locks with exactly the same keys have a queue of their own, whose front needs
+//! [latches](super::latches).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,6 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::table::Table;
+use crate::keys::Keys;
 use crate::lock::acquire::State;
 use crate::lock::contention::Contention;
 use crate::lock::context::Context;
@@ -53,6 +55,18 @@ pub(super) struct KeyQueues {
     /// Nodes that have refused a subscription. They get no others before `ask_refusing_at`.
     pub(super) refusing: NodeSet,
     pub(super) ask_refusing_at: Instant,
+}
+
+/// The name of the queue for locks of these keys. For several keys, this is a name that no key can have.
+pub(super) fn queue_name(keys: &Keys) -> Bytes {
+    if !keys.are_several() {
+        return keys.first().clone();
+    }
+    let mut name = b"quorlock:".to_vec();
+    for key in keys.iter() {
+        name.extend(key.len().to_le_bytes().iter().chain(key));
+    }
+    name.into()
 }
 
 impl KeyQueue {

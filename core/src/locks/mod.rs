@@ -7,11 +7,12 @@
 //! ```
 //!
 //! Each lock makes its own decisions. This module finds the right lock in the [`table`], lets it act, and then does what follows
-//! for other locks. [`key_queue`] and [`waiters`] have the locks that want the same key, [`subscriptions`] the messages about
-//! releases, and [`nodes`] the changes of nodes.
+//! for other locks. [`key_queue`] and [`waiters`] have the locks that want the same key, [`latches`] those of several keys,
+//! [`subscriptions`] the messages about releases, and [`nodes`] the changes of nodes.
 
 mod inspect;
 mod key_queue;
+mod latches;
 mod nodes;
 mod subscriptions;
 mod table;
@@ -23,6 +24,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use inspect::Inspections;
 use key_queue::KeyQueues;
+use latches::Latches;
 use table::{Lock, Table};
 
 use crate::config::{Config, ConfigError};
@@ -75,6 +77,7 @@ pub struct Locks {
     pub(crate) cx: Context,
     table: Table,
     queues: KeyQueues,
+    latches: Latches,
     inspections: Inspections,
     closing: Closing,
 }
@@ -120,6 +123,7 @@ impl Locks {
             cx: Context::new(config.into(), now)?,
             table: Table::new(),
             queues: KeyQueues::new(),
+            latches: Latches::default(),
             inspections: Inspections::new(),
             closing: Closing::No,
         })
@@ -145,7 +149,7 @@ impl Locks {
         let has_queue = self.queues.by_key.contains_key(request.keys.first());
         let (id, is_alone) = self.table.insert(request, has_queue, &self.cx);
         if is_alone {
-            self.acquiring(id, Acquisition::start_round);
+            self.acquiring(id, Acquisition::ask_nodes);
         } else {
             self.join_queue(id);
         }
@@ -467,7 +471,7 @@ impl Locks {
         timers.into_iter().flatten().min()
     }
 
-    /// Whether a lock waits because another lock of this client wants or holds its key.
+    /// Whether a lock waits because another lock of this client wants or holds its key, or exactly the same keys.
     #[must_use]
     pub fn is_queued(&self, lock: LockId) -> bool {
         let lock = self.table.get(lock.0).acquisition;
@@ -522,8 +526,11 @@ impl Locks {
             Lock::Held(lease) => Some((act(lease, &mut self.cx), lease.is_held)),
             Lock::Acquiring(_) | Lock::Lost(_) => None,
         })??;
-        if !is_held && let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
-            self.call_next(queue, None);
+        if !is_held {
+            self.latches.pass(&mut self.table, &mut self.cx, id);
+            if let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
+                self.call_next(queue, None);
+            }
         }
         Some(result)
     }
@@ -560,6 +567,7 @@ impl Locks {
                         .on_granted(&self.table, &self.cx, queue, contention);
                 }
             }
+            Next::Paused => self.latches.pass(&mut self.table, &mut self.cx, id),
             Next::Stay => {}
             // The next round sees all earlier releases. Messages report the later ones.
             Next::Subscribe(reason) => {
@@ -567,6 +575,17 @@ impl Locks {
                     self.acquiring(id, Acquisition::start_round);
                 } else {
                     self.acquiring(id, |lock, cx| lock.back_off(cx, reason));
+                }
+            }
+            Next::TakeLatches => {
+                if self.latches.blocker(&self.table, id).is_some() {
+                    // the lock may have reserved some latches
+                    self.latches.pass(&mut self.table, &mut self.cx, id);
+                }
+                if self.latches.take(&self.table, id, false) {
+                    self.acquiring(id, Acquisition::ask_nodes);
+                } else {
+                    self.table.acquiring(id, Acquisition::sleep);
                 }
             }
         }
@@ -609,7 +628,10 @@ impl Locks {
         {
             self.cx.start_release(release);
         }
-        self.queues.unsubscribe(&mut self.table, &self.cx, id);
+        if keys.are_several() {
+            self.latches.pass(&mut self.table, &mut self.cx, id);
+            self.queues.unsubscribe(&mut self.table, &self.cx, id);
+        }
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
         self.table.remove(id);
         self.cx.renewals.waiting.forget(id.index());

@@ -26,9 +26,6 @@ use crate::time::Instant;
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 
-/// The most locks of several keys that get the messages about one key. Further locks ask again after a pause.
-const MAX_SUBSCRIBERS: usize = 256;
-
 /// How long a node gets no subscriptions after it has refused one. It may run a long script, or somebody may give the user the
 /// missing right. Each new subscription costs a waiter a round without a pause, so there must be few.
 const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(5);
@@ -52,9 +49,6 @@ impl KeyQueues {
                 continue;
             };
             if !subscriptions.contains(&id) {
-                if queue.subscribers.len() >= MAX_SUBSCRIBERS {
-                    continue;
-                }
                 queue.subscribers.push(lock_id);
                 subscriptions.push(id);
                 is_new |= !queue.pushed_by.is_empty();
@@ -124,11 +118,10 @@ impl KeyQueues {
     fn update_pushed_by(&self, locks: &mut Table, lock: Id) {
         let own = locks.get(lock).queue;
         locks.acquiring(lock, |lock| {
+            let own = own.filter(|_| !lock.request.keys.are_several());
             let queues = own.iter().chain(&lock.subscriptions);
-            let is_complete = queues.clone().count() >= lock.request.keys.len();
             let pushed_by = queues.filter_map(|queue| Some(self.get(*queue)?.pushed_by));
-            let by_all = pushed_by.reduce(NodeSet::intersection);
-            lock.pushed_by = by_all.filter(|_| is_complete).unwrap_or_default();
+            lock.pushed_by = pushed_by.reduce(NodeSet::intersection).unwrap_or_default();
         });
     }
 

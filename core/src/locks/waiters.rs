@@ -1,50 +1,24 @@
 //! Lets the locks of one client take turns on a key.
 
 use super::Locks;
+use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
-use crate::lock::acquire::{Acquisition, Next, RetryPlan, State};
-use crate::lock::contention::MAX_RIVALS;
+use crate::lock::acquire::{Acquisition, Next, State};
 use crate::lock::release::PendingRelease;
-use crate::request::Wait;
 use crate::time::Instant;
 use crate::util::slab::Id;
 
-/// After too many handovers inside this client, other clients get a head start of this many rounds. That is at least the longest
-/// pause with which they react to a release.
-const HEAD_START: u32 = 2 * MAX_RIVALS;
-
 impl Locks {
-    /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same key. A single try
+    /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same keys. A single try
     /// never waits, and asks the nodes on its own.
     pub(super) fn join_queue(&mut self, id: Id) {
         let Some(lock) = self.table.get(id).acquisition else {
             return;
         };
-        let keys = lock.request.keys.clone();
-        // a request to adopt a lock skips the queue too, because the queued requests are waiting for that very lock
-        let is_single_try = lock.request.wait == Wait::Try || lock.request.adopts.is_some();
-        let is_wanted = |key| {
-            let queue = self.queues.find(key).and_then(|id| self.queues.get(id));
-            queue.is_some_and(|queue| !queue.subscribers.is_empty())
-        };
-        if keys.are_several() {
-            if is_single_try || !keys.iter().any(|key| is_wanted(key)) {
-                self.acquiring(id, Acquisition::start_round);
-                return;
-            }
-            // Other locks of this client wait for some of these keys. An acquire at this time would overtake them, because it
-            // would follow directly after the release that they wait for.
-            self.queues.subscribe(&mut self.table, &mut self.cx, id);
-            self.acquiring(id, |lock, cx| {
-                let pause = cx.random.jitter(cx.config.timing.retry.first);
-                lock.state = State::BackingOff(RetryPlan::at(cx.now + pause));
-                Next::Stay
-            });
-            return;
-        }
-        let queue = self.queues.find_or_add(&mut self.table, keys.first());
+        let (name, waits) = (queue_name(&lock.request.keys), lock.waits_in_client());
+        let queue = self.queues.find_or_add(&mut self.table, &name);
         let has_front = self.queues.get(queue).is_some_and(|it| it.front.is_some());
-        if has_front && is_single_try {
+        if has_front && !waits {
             self.acquiring(id, Acquisition::start_round);
             return;
         }
@@ -69,8 +43,7 @@ impl Locks {
                 self.acquiring(next, Acquisition::start_round);
             }
             (Some(next), Some(at)) => {
-                let state = State::BackingOff(RetryPlan::at(at));
-                self.table.acquiring(next, |lock| lock.state = state);
+                self.table.acquiring(next, |lock| lock.pause_until(at));
             }
             (None, _) => self.queues.tidy(&self.table, &self.cx, free),
         }
@@ -94,10 +67,9 @@ impl Locks {
         let is_fair = release.queue.is_some();
         if !is_fair && queue.handovers >= limit {
             queue.handovers = 0;
-            let head_start = self.cx.round_time() * HEAD_START;
             self.cx.start_release(release);
-            let pause = self.cx.random.jitter(head_start);
-            self.call_next(free, Some(self.cx.now + pause));
+            let at = self.cx.head_start();
+            self.call_next(free, Some(at));
             return;
         }
         queue.handovers += u32::from(!is_fair);
@@ -112,7 +84,10 @@ impl Locks {
             return;
         };
         let front = found.queue.and_then(|queue| self.queues.get(queue)?.front);
-        let front = front.map_or(found, |id| self.table.get(id));
+        let front = front.unwrap_or(id);
+        let blocker = self.latches.blocker(&self.table, front);
+        let blocker = blocker.filter(|_| lock.needs_latches());
+        let front = self.table.get(blocker.map_or(front, |(_, other)| *other));
         let holder = front.lease.map(|it| it.obstacles(self.cx.now));
         let obstacles = holder.or_else(|| Some(front.acquisition?.obstacles(&self.cx)));
         let (known, problems) = obstacles.unwrap_or_default();

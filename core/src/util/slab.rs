@@ -7,7 +7,7 @@ use super::timers::Timers;
 use crate::time::Instant;
 
 /// The name of an entry: its index, and which entry it is at this index. The generation is never 0, so `Option<Id>` is as small as `Id`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Id {
     index: u32,
     generation: NonZeroU32,

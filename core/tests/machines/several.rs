@@ -130,10 +130,9 @@ fn a_split_round_goes_on_with_a_release_and_an_acquire() {
 }
 
 #[test]
-fn a_request_for_several_keys_does_not_queue_in_its_client() {
+fn locks_of_one_key_and_of_several_do_not_wait_for_each_other_in_the_client() {
     let mut world = World::new(1);
     hold(&mut world);
-    // it does not wait behind another lock of this client, and none waits behind it
     world.acquire_key("a", Wait::Forever);
     let single = world.command(Operation::Acquire);
     world.answer(0, &single, held(300));
@@ -340,7 +339,7 @@ fn without_a_subscription_to_each_key_a_waiter_polls() {
 }
 
 #[test]
-fn a_waiter_polls_if_too_many_others_watch_its_key() {
+fn no_waiter_polls_although_many_watch_one_key() {
     let mut world = listening_world(1, 1_024);
     for count in 1..=257 {
         let keys = Keys::new(["a".to_owned(), format!("b{count}")]).unwrap();
@@ -350,9 +349,9 @@ fn a_waiter_polls_if_too_many_others_watch_its_key() {
         };
         world.set.acquire(world.now, request).unwrap();
     }
-    let mut asked = Vec::new();
-    // not much longer: after some seconds the others ask again as well
-    while asked.len() < 2 * 257 + 10 {
+    let mut asked = 0;
+    // not much longer: after some seconds they all ask again
+    while world.now < at(1_000) {
         let Some(command) = next(&mut world) else {
             world.now = world.set.poll_timeout().unwrap();
             world.set.handle_timeout(world.now);
@@ -360,33 +359,104 @@ fn a_waiter_polls_if_too_many_others_watch_its_key() {
         };
         if command.operation() == Operation::Acquire {
             world.answer(0, &command, held(60_000));
-            asked.push(command.keys.clone());
+            asked += 1;
         } else {
             world.answer(0, &command, Said::Done);
         }
     }
-    let by_the_clock = asked.split_off(2 * 257);
-    let own = |keys: &Keys| keys.iter().any(|key| key == "b257");
-    assert!(by_the_clock.iter().all(own), "{by_the_clock:?}");
+    assert_eq!(asked, 2 * 257);
+}
+
+/// Lets the next acquire win, and returns its keys.
+fn grant_next(world: &mut World) -> Keys {
+    assert!(asks_by(world, 100));
+    let acquire = world.last.clone().unwrap();
+    world.answer_all(&acquire, &Said::Done);
+    acquired(world.event());
+    acquire.keys.clone()
 }
 
 #[test]
 fn a_later_request_does_not_overtake_waiters() {
     let (mut world, _) = waiting(1);
+    // the waiter has lost its round, so it does not hold up a lock of free keys
+    let later = world.acquire_all(&["b", "c"], Wait::Forever);
+    assert_eq!(*grant_next(&mut world), ["b", "c"]);
+    free(&mut world, 0, A);
+    assert!(!asks_by(&mut world, 1), "this client holds b");
+    world.set.cancel(world.now, later);
     world.acquire_all(&["b", "c"], Wait::Forever);
-    assert_eq!(next(&mut world).unwrap().operation(), Operation::Subscribe);
-    assert!(!asks_by(&mut world, 2));
-    assert!(asks_by(&mut world, 5));
-    let last = world.last.clone().unwrap();
-    assert_eq!(last.keys.iter().collect::<Vec<_>>(), ["b", "c"]);
+    assert_eq!(*grant_next(&mut world), ["a", "b"]);
     // a single try does not wait, and neither does a request for other keys
     for (keys, wait) in [(&["a", "b"], Wait::Try), (&["d", "e"], Wait::Forever)] {
-        let last = world.last.clone().unwrap();
-        refuse(&mut world, &last);
         world.acquire_all(keys, wait);
-        while next(&mut world).unwrap().operation() != Operation::Acquire {}
-        let last = world.last.clone().unwrap();
-        assert_eq!(last.keys.iter().collect::<Vec<_>>(), keys);
+        assert_eq!(*next(&mut world).unwrap().keys, *keys);
+    }
+}
+
+/// A lock holds `a` and `b`. No other lock of the client has asked the nodes.
+fn holding_latches() -> (World, LockId) {
+    let mut world = World::new(1);
+    let lock = world.acquire_all(BOTH, Wait::Forever);
+    grant_next(&mut world);
+    (world, lock)
+}
+
+#[test]
+fn the_oldest_sleeper_that_is_left_gets_the_latch() {
+    let (mut world, holder) = holding_latches();
+    let sleepers = [["a", "c"], ["b", "d"], ["a", "d"]].map(|keys| {
+        world.now += millis(1);
+        world.acquire_all(&keys, Wait::Forever)
+    });
+    world.set.cancel(world.now, sleepers[0]);
+    assert!(!asks_by(&mut world, 10));
+    world.set.detach(world.now, holder).unwrap();
+    assert_eq!(*grant_next(&mut world), ["b", "d"]);
+    world.set.cancel(world.now, sleepers[1]);
+    assert_eq!(*grant_next(&mut world), ["a", "d"]);
+}
+
+#[test]
+fn a_lost_lock_gives_its_latches_up() {
+    let (mut world, _) = holding_latches();
+    world.acquire_all(&["a", "c"], Wait::Forever);
+    world.now = at(60_000);
+    world.set.handle_timeout(world.now);
+    while world.poll_event().is_some() {}
+    assert!(asks_by(&mut world, 60_100));
+}
+
+#[test]
+fn a_sleeper_reports_the_holder_at_its_deadline() {
+    let (mut world, _) = holding_latches();
+    // the second one waits in the queue behind the first one
+    for deadline in [20, 10] {
+        world.acquire_all(&["a", "c"], Wait::Until(at(deadline)));
+    }
+    for deadline in [10, 20] {
+        world.now = at(deadline);
+        world.set.handle_timeout(world.now);
+        let reason = failure(world.event()).reason;
+        assert!(matches!(reason, AcquireFailure::Contended { .. }));
+    }
+}
+
+#[test]
+fn closing_fails_thousands_of_sleepers_without_a_round() {
+    let (mut world, _) = holding_latches();
+    for count in 0..5_000 {
+        let keys = Keys::new(["a".to_owned(), format!("c{count}")]).unwrap();
+        let request = AcquireRequest {
+            keys,
+            ..World::request(Wait::Forever)
+        };
+        world.set.acquire(world.now, request).unwrap();
+    }
+    world.set.close(world.now, at(100));
+    assert_eq!(next(&mut world), None);
+    for _ in 0..5_000 {
+        assert_eq!(failure(world.event()).reason, AcquireFailure::Closed);
     }
 }
 

@@ -1,0 +1,81 @@
+//! Which lock of several keys may ask the nodes.
+//!
+//! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
+//! can't get all latches sleeps. A lock that has lost a round gives its latches up. So there is no deadlock, and a waiter for a
+//! busy key does not hold up the waiters for its other keys.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::table::Table;
+use crate::lock::context::Context;
+use crate::time::Instant;
+use crate::util::slab::Id;
+
+/// The latches of the keys of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Latches {
+    taken: BTreeMap<Bytes, Id>,
+    /// The locks that wait for the latch of a key, by the time of their requests. A lock waits for one latch at a time.
+    sleepers: BTreeSet<(Bytes, Instant, Id)>,
+}
+
+impl Latches {
+    /// A key of this lock whose latch another lock has, and that other lock.
+    pub(super) fn blocker(&self, locks: &Table, id: Id) -> Option<(&Bytes, &Id)> {
+        let keys = locks.get(id).keys()?.iter();
+        keys.filter_map(|key| self.taken.get_key_value(key))
+            .find(|(_, other)| **other != id)
+    }
+
+    /// Gives a lock all its latches and returns true, or makes it a sleeper. If it `reserves`, it gets the free latches in any case.
+    pub(super) fn take(&mut self, locks: &Table, id: Id, reserves: bool) -> bool {
+        let Some(lock) = locks.get(id).acquisition else {
+            return false;
+        };
+        let busy = self.blocker(locks, id).map(|(key, _)| key.clone());
+        for key in lock.request.keys.iter() {
+            self.sleepers.remove(&(key.clone(), lock.requested, id));
+            if busy.is_none() || reserves {
+                self.taken.entry(key.clone()).or_insert(id);
+            }
+        }
+        let place = busy.map(|key| (key, lock.requested, id));
+        place.map(|place| self.sleepers.insert(place)).is_none()
+    }
+
+    /// Frees the latches of a lock, and ends its sleep. The latches go to the oldest sleepers that can use them. Their timers start
+    /// the rounds, so the release of this lock goes first, and nothing recurses.
+    pub(super) fn pass(&mut self, locks: &mut Table, cx: &mut Context, id: Id) {
+        let found = locks.get(id);
+        let Some(keys) = found.keys().filter(|keys| keys.are_several()).cloned() else {
+            return;
+        };
+        for key in keys.iter() {
+            if self.taken.get(key) == Some(&id) {
+                self.taken.remove(key);
+            }
+            if let Some(lock) = found.acquisition {
+                self.sleepers.remove(&(key.clone(), lock.requested, id));
+            }
+        }
+        // Now and then, the oldest sleeper reserves its free keys and pauses. Other clients can get them meanwhile, and its other
+        // keys may become free. Without that, a busy client would starve both.
+        let one_in = u64::from(cx.config.max_handovers) + 1;
+        let pauses = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
+        while let Some((_, next)) = keys.iter().filter_map(|key| self.next(key)).min() {
+            if self.take(locks, next, pauses) || pauses {
+                let at = if pauses { cx.head_start() } else { cx.now };
+                locks.acquiring(next, |lock| lock.pause_until(at));
+            }
+        }
+    }
+
+    /// The oldest sleeper of a key whose latch is free.
+    fn next(&self, key: &Bytes) -> Option<(Instant, Id)> {
+        let first = (key.clone(), Instant::ORIGIN, Id::of_place(0));
+        let (of, requested, id) = self.sleepers.range(first..).next()?;
+        (of == key && !self.taken.contains_key(key)).then_some((*requested, *id))
+    }
+}
