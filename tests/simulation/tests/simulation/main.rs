@@ -13,6 +13,7 @@ mod by_hand;
 mod contention;
 mod overload;
 mod seeds;
+mod several;
 
 use core::ops::Range;
 
