@@ -9,8 +9,8 @@
 //! For several keys in one group of nodes, use [`Client::lock_all`](quorlock_driver::Client::lock_all).
 
 mod all_or_nothing;
+mod callers;
 mod guard;
-mod line;
 mod placement;
 mod request;
 mod semaphore;

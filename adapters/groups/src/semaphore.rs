@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, Either, FutureExt, select, select_all};
 use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request};
 
-use crate::line::Line;
+use crate::callers::CallerQueue;
 use crate::request::{acquire_in_time, closed};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
@@ -79,7 +79,7 @@ pub struct Semaphore {
     /// Determines the first permit that a caller tries. Each caller adds one, so that the next one starts with another permit.
     origin: Arc<AtomicUsize>,
     /// The callers that wait. Those at the front search for a free permit.
-    line: Arc<Line>,
+    queue: Arc<CallerQueue>,
 }
 
 impl Semaphore {
@@ -96,7 +96,7 @@ impl Semaphore {
         let in_order = |permit: Request| permit.fairness(ORDER);
         Self {
             permits: permits.into_iter().map(in_order).collect(),
-            line: Arc::new(Line::new(SEARCHERS)),
+            queue: Arc::new(CallerQueue::new(SEARCHERS)),
             origin: Arc::new(AtomicUsize::new(
                 getrandom::u32().unwrap_or_default() as usize
             )),
@@ -151,7 +151,7 @@ impl Semaphore {
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
-        let place = self.line.join();
+        let place = self.queue.join();
         let mut search = pin!(place.at_front().then(|()| search(&permits, &waits_for)));
         let pause = |span| {
             let slept = sleep(&permits, span);

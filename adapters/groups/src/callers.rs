@@ -1,4 +1,4 @@
-//! A line of callers, in which only the first few may act.
+//! A queue of callers, in which only the first few may act.
 
 use core::future::poll_fn;
 use core::task::{Poll, Waker};
@@ -7,20 +7,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Callers in the order of their arrival.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct CallerQueue {
     /// How many callers are at the front.
     front: usize,
     /// The callers by their numbers, with the wakers of those that wait to get to the front.
     callers: Mutex<BTreeMap<u64, Option<Waker>>>,
 }
 
-/// The place of a caller in a line. Dropping it leaves the line.
-pub(crate) struct PlaceInLine<'a> {
-    line: &'a Line,
+/// The place of a caller in a queue. Dropping it leaves the queue.
+pub(crate) struct QueuedCaller<'a> {
+    queue: &'a CallerQueue,
     number: u64,
 }
 
-impl Line {
+impl CallerQueue {
     pub(crate) const fn new(front: usize) -> Self {
         Self {
             front,
@@ -29,11 +29,14 @@ impl Line {
     }
 
     /// Takes the last place.
-    pub(crate) fn join(&self) -> PlaceInLine<'_> {
+    pub(crate) fn join(&self) -> QueuedCaller<'_> {
         let mut callers = self.callers();
         let number = callers.last_key_value().map_or(0, |(last, _)| last + 1);
         callers.insert(number, None);
-        PlaceInLine { line: self, number }
+        QueuedCaller {
+            queue: self,
+            number,
+        }
     }
 
     fn callers(&self) -> MutexGuard<'_, BTreeMap<u64, Option<Waker>>> {
@@ -41,14 +44,14 @@ impl Line {
     }
 }
 
-impl PlaceInLine<'_> {
+impl QueuedCaller<'_> {
     /// Waits until this place is at the front. Only one task may wait for a place.
     pub(crate) async fn at_front(&self) {
         poll_fn(|cx| {
             // Wakers are cloned and dropped without the mutex, because both may run foreign code.
             let waker = cx.waker().clone();
-            let mut callers = self.line.callers();
-            let first_behind = callers.keys().nth(self.line.front);
+            let mut callers = self.queue.callers();
+            let first_behind = callers.keys().nth(self.queue.front);
             if first_behind.is_none_or(|first| self.number < *first) {
                 return Poll::Ready(());
             }
@@ -60,12 +63,12 @@ impl PlaceInLine<'_> {
     }
 }
 
-impl Drop for PlaceInLine<'_> {
+impl Drop for QueuedCaller<'_> {
     fn drop(&mut self) {
-        let mut callers = self.line.callers();
+        let mut callers = self.queue.callers();
         let own = callers.remove(&self.number);
         // only the last caller at the front can be new there
-        let last = callers.values_mut().nth(self.line.front.saturating_sub(1));
+        let last = callers.values_mut().nth(self.queue.front.saturating_sub(1));
         let next = last.and_then(Option::take);
         drop((callers, own));
         if let Some(next) = next {
