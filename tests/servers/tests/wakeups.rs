@@ -39,22 +39,21 @@ fn number(variable: &str, usual: u64) -> u64 {
 
 #[test]
 fn no_wake_up_is_lost_in_many_hand_overs_with_random_cuts() {
-    run(&[&["job"]], 1);
+    run(&[&["job"]]);
 }
 
 #[test]
 fn no_wake_up_is_lost_where_several_keys_are_wanted() {
-    run(&[&["job", "stock"]], 4);
+    run(&[&["job", "stock"]]);
 }
 
 #[test]
 fn no_wake_up_is_lost_where_some_want_one_key_and_some_want_several() {
-    run(&[&["job"], &["invoice", "job"], &["job", "stock"]], 4);
+    run(&[&["job"], &["invoice", "job"], &["job", "stock"]]);
 }
 
-/// Runs the usual number of handovers divided by `share`, because some choices need more messages.
-fn run(choice: Choice, share: u64) {
-    let wanted = number("QUORLOCK_HAND_OVERS", HAND_OVERS) / share;
+fn run(choice: Choice) {
+    let wanted = number("QUORLOCK_HAND_OVERS", HAND_OVERS);
     let mut world = World::new(number("QUORLOCK_SEED", 1), choice);
     let told = world.run(wanted);
     println!("{told:#?}");
