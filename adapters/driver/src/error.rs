@@ -95,8 +95,8 @@ pub enum AcquireError {
         /// The keys of the lock.
         keys: Keys,
     },
-    /// Another host may have done the [job](crate::Job), and its mark may have expired since. The lock is free, but this host
-    /// must not run the job.
+    /// Another host may have done the [job](crate::Job), and its mark may have expired since. So this host must not run
+    /// the job, even if the lock is free.
     #[error(
         "{refusal}: the job may be done, and its mark may have expired before this host could check"
     )]

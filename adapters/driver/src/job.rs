@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, KeysError, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
+    CommandError, FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
 };
 
 use crate::client::{Client, LockStatus};
-use crate::error::{AcquireError, Refusal, RunError};
+use crate::error::{AcquireError, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::within;
@@ -225,8 +225,7 @@ impl Job {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard));
                     };
-                    let refusal = self.refusal(doubt, began)?;
-                    return Err(AcquireError::MayBeDone { refusal });
+                    return Err(self.in_doubt(doubt, began));
                 }
                 Err(error) => error,
             };
@@ -236,12 +235,11 @@ impl Job {
             let waited = self.now().saturating_duration_since(began);
             let left = patience.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
-                if let Some(doubt) = doubt.filter(|it| !it.problems.is_empty())
-                    && self.now() < doubt.marks_end
-                    && !refused.is_final()
+                // without marks, a doubt that has not expired only means that the other host is still running the job
+                if let Some(doubt) = doubt.filter(|_| !refused.is_final())
+                    && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
                 {
-                    let refusal = self.refusal(doubt, began)?;
-                    return Err(AcquireError::Unreachable { refusal });
+                    return Err(self.in_doubt(doubt, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
@@ -261,14 +259,20 @@ impl Job {
         }
     }
 
-    /// The details of the error of a host that does not know whether the job is done, and has waited since `began`.
-    fn refusal(&self, doubt: Doubt, began: Instant) -> Result<Refusal, KeysError> {
+    /// The error of a host that does not know whether the job is done, and has waited since `began`.
+    fn in_doubt(&self, doubt: Doubt, began: Instant) -> AcquireError {
         let waited = self.now().saturating_duration_since(began);
-        Ok(Refusal {
-            problems: doubt.problems,
-            held_here: false,
-            ..self.request.refusal(waited)?
-        })
+        match self.request.refusal(waited) {
+            Ok(mut refusal) => {
+                (refusal.problems, refusal.held_here) = (doubt.problems, false);
+                if doubt.marks_end <= self.now() {
+                    AcquireError::MayBeDone { refusal }
+                } else {
+                    AcquireError::Unreachable { refusal }
+                }
+            }
+            Err(error) => error.into(),
+        }
     }
 
     /// The doubt if another host was running the job at this time: it may have succeeded right afterwards, and left the shortest

@@ -13,7 +13,7 @@ use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
-use quorlock_driver::{AcquireError, Client, JobRun, RestartCheck, RunError};
+use quorlock_driver::{AcquireError, Client, JobRun, JobTurn, RestartCheck};
 use quorlock_groups::Semaphore;
 use quorlock_simulation::hosts::Hosts;
 
@@ -107,8 +107,12 @@ fn if_a_majority_forgets_the_job_runs_more_often() {
     assert!(!always(|seed| is_done_once(seed, true, &[0, 1])));
 }
 
-/// A second host comes while the first one runs a job for 5 s. After `awake`, its task does not run for `asleep`.
-fn second_host(first_run: Result<(), ()>, awake: Duration, asleep: Duration) -> JobResult {
+/// The first host runs a job for 5 s, and the second one waits for it. After `awake`, its task does not run for `asleep`.
+fn second_host(
+    first_run: Result<(), ()>,
+    patience: Duration,
+    (awake, asleep): (Duration, Duration),
+) -> Result<JobTurn, AcquireError> {
     let world = Hosts::new(3, 0);
     let [first, second] = [(); 2].map(|()| {
         let client = world.builder().build().unwrap();
@@ -121,38 +125,36 @@ fn second_host(first_run: Result<(), ()>, awake: Duration, asleep: Duration) -> 
     }));
     world.clone().run(async move {
         world.sleep(Duration::from_secs(1)).await;
-        let mut run = pin!(second.run(async { Ok(()) }));
+        let mut run = pin!(second.acquire_within(patience));
         let interrupted = async {
             world.sleep(awake).await;
             None
         };
         let early = smol::future::or(async { Some(run.as_mut().await) }, interrupted);
-        assert_eq!(early.await, None);
+        assert!(early.await.is_none());
         world.sleep(asleep).await;
         run.await
     })
 }
 
-type JobResult = Result<JobRun<(), ()>, RunError>;
-
-/// The host is interrupted before its first answer, or after it has seen the other host.
+/// The host is interrupted before its first answer, or after it has seen the other host. Its time to wait may end meanwhile: then
+/// the error must be final too, or the command would start to wait afresh.
 #[test]
 fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
-        let result = second_host(Ok(()), awake, INTERVAL * 3 / 5);
-        let is_in_doubt = matches!(
-            result,
-            Err(RunError::Acquire(AcquireError::MayBeDone { .. }))
-        );
-        assert!(is_in_doubt, "{awake:?}: {result:?}");
+        for patience in [INTERVAL, INTERVAL / 3] {
+            let error = second_host(Ok(()), patience, (awake, INTERVAL * 3 / 5)).unwrap_err();
+            assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+            assert!(error.is_final());
+        }
     }
 }
 
 #[test]
 fn a_host_that_is_a_little_late_takes_over_a_failed_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
-        let result = second_host(Err(()), awake, INTERVAL / 12);
-        assert_eq!(result, Ok(JobRun::Done(())), "{awake:?}");
+        let result = second_host(Err(()), INTERVAL, (awake, INTERVAL / 12));
+        assert!(matches!(result, Ok(JobTurn::Mine(_))), "{result:?}");
     }
 }
 
