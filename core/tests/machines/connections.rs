@@ -626,19 +626,23 @@ fn fill(wire: &mut Wire) -> usize {
 #[test]
 fn half_of_the_limit_on_open_commands_is_kept_for_held_locks() {
     for limit in [4, 6, 7] {
-        assert_eq!(fill(&mut connected(limit)), limit / 2);
+        let mut wire = connected(limit);
+        acquire(&mut wire, "first");
+        assert_eq!(1 + fill(&mut wire), limit / 2);
+        // a reply makes room for another command
+        wire.receive(GRANTED);
+        assert_eq!(fill(&mut wire), 1, "{limit}: room");
     }
 }
 
 #[test]
 fn renewals_are_sent_despite_the_limit_on_open_commands() {
     let mut wire = connected(4);
-    let lock = acquire(&mut wire, "first");
+    acquire(&mut wire, "first");
     wire.receive(GRANTED);
     fill(&mut wire);
     wire.sent();
-    let ttl = Ttl::new(millis(TTL)).unwrap();
-    wire.client.extend(wire.now, lock, ttl).unwrap();
+    wire.to(wire.now + millis(TTL / 3 + 1));
     assert!(wire.sent().contains("first"), "the renewal was sent");
 }
 
