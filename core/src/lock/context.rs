@@ -108,7 +108,7 @@ impl Context {
         self.round_took.min(self.config.timing.retry.first)
     }
 
-    /// When a head start for other clients ends. It is at least the longest pause with which they react to a release.
+    /// When a head start for other clients ends. It is at least the longest pause with which they react to a release on all nodes.
     pub(crate) fn head_start(&mut self) -> Instant {
         self.now + self.random.jitter(self.round_time() * 2 * MAX_RIVALS)
     }
