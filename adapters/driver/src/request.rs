@@ -103,7 +103,8 @@ impl Request {
     }
 
     /// Acquires the lock, runs `work` while it is held, and releases it. So you can't drop the guard too early, as `let _ =
-    /// client.lock("a").acquire().await?;` does.
+    /// client.lock("a").acquire().await?;` does. This waits for the [release](Guard::release), so your program may end
+    /// afterwards.
     ///
     /// ```no_run
     /// # async fn example(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::RunError> {
@@ -116,7 +117,9 @@ impl Request {
     /// The lock was not acquired, or it was lost before the work was done.
     pub async fn run<F: Future>(self, work: F) -> Result<F::Output, RunError> {
         let guard = self.acquire().await?;
-        Ok(guard.run(work).await?)
+        let done = guard.run(work).await?;
+        guard.release().await;
+        Ok(done)
     }
 
     /// The keys of the lock.

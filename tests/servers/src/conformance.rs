@@ -37,7 +37,7 @@ pub use guards::{
     a_ticket_that_is_delivered_twice_is_adopted_once, a_ticket_that_is_lost_ends_with_the_lease,
     cancelled_acquire_leaves_no_key, close_reports_a_slow_node,
     close_waits_for_a_node_that_comes_back, dropped_guard_releases, dropped_runtime,
-    last_handle_ends_the_task,
+    last_handle_ends_the_task, run_returns_after_the_release,
 };
 pub use messages::{
     errors_quote_the_server, ready_names_the_nodes_that_do_not_vote,
@@ -123,6 +123,7 @@ macro_rules! conformance {
             refused_connection
             replies_are_read_before_time_is_up
             replies_are_read_when_the_runtime_stood_still
+            run_returns_after_the_release
             server_is_full
             suspend_ends_the_lease
             the_sentinels_are_followed

@@ -138,6 +138,18 @@ pub fn close_waits_for_a_node_that_comes_back(adapter: &dyn Adapter) {
     drop(guard);
 }
 
+/// A program may end right after `run`. So the lock must be free by then, or other hosts would wait for the end of its lease.
+pub fn run_returns_after_the_release(adapter: &dyn Adapter) {
+    let servers = Fleet::start(1);
+    let proxies = proxies(&servers);
+    let bench = Bench::new(adapter);
+    let client = bench.client_through(&proxies);
+    let delay = Link::Delay(Duration::from_millis(100));
+    let work = async { proxies[0].switch(Direction::ToServer, delay) };
+    block_on(client.lock("key").run(work)).unwrap();
+    assert!(all_keys(&servers).is_empty(), "the lock is still held");
+}
+
 /// If the runtime ends while locks are held or waited for, no future hangs.
 pub fn dropped_runtime(adapter: &dyn Adapter) {
     let servers = Fleet::start(3);
