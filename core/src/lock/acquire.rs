@@ -228,10 +228,11 @@ impl Acquisition {
     /// nodes would spend their time on rounds that can't win.
     pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
-        self.start_round_until(cx, ends)
+        self.ask_nodes_until(cx, ends)
     }
 
-    fn start_round_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
+    /// As [`ask_nodes`](Self::ask_nodes), for a round that `ends` at this time.
+    fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         if !cx.room()(group) {
@@ -251,7 +252,7 @@ impl Acquisition {
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.silent = NodeSet::EMPTY;
         }
-        self.begin_round(cx, ends, Contest::of(cx.now), None)
+        self.open_round(cx, ends, Contest::of(cx.now), None)
     }
 
     /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
@@ -267,7 +268,7 @@ impl Acquisition {
         }
         match self.request.wait {
             // a single try takes no longer than one round, including its time in line
-            Wait::Try => self.start_round_until(cx, plan.at),
+            Wait::Try => self.ask_nodes_until(cx, plan.at),
             Wait::Forever | Wait::Until(_) => self.start_round(cx),
         }
     }
@@ -284,10 +285,11 @@ impl Acquisition {
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
         let ends = cx.round_end(self.request.ttl);
-        self.begin_round(cx, ends, Contest::of(cx.now), Some(release))
+        self.open_round(cx, ends, Contest::of(cx.now), Some(release))
     }
 
-    fn begin_round(
+    /// Draws the owner and the token of a new round, and sends its commands. With a `release`, the round is a handover.
+    fn open_round(
         &mut self,
         cx: &mut Context,
         ends: Instant,
@@ -733,7 +735,7 @@ impl Acquisition {
             if in_time && history.tokens_too_low <= MOST_TOKENS {
                 // the lock was free, so the new round follows at once, within the time of this one
                 history.last_round = Some(round);
-                return self.begin_round(cx, round.ends, Contest::of(round.contest.began), None);
+                return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
             }
         } else {
             self.history_mut().tokens_too_low = 0;
@@ -831,7 +833,7 @@ impl Acquisition {
         let history = self.history_mut();
         history.highest_counter = history.highest_counter.max(token);
         history.last_round = Some(round);
-        self.begin_round(cx, ends, contest, Some(release))
+        self.open_round(cx, ends, contest, Some(release))
     }
 
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
