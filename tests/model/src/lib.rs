@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `scope` | the length of a run, what the clients want, and the faults |
 //! | `world`, `client`, `server` | the state |
-//! | `step` | what can happen next, and how it changes the state |
+//! | `step`, `memo` | what can happen next, and how it changes the state |
 //! | `run`, `runs` | the checker ([stateright](https://github.com/stateright/stateright)), what it checks, and the table of runs |
 //!
 //! # What it can find, and what not
@@ -25,6 +25,7 @@
 )]
 
 mod client;
+mod memo;
 mod run;
 mod runs;
 mod scope;

@@ -78,7 +78,7 @@ pub struct Faults {
 }
 
 /// Where fencing tokens come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Tokens {
     /// From the real code: a client proposes a token, and nodes accept it if their counter is lower.
     Proposed,
@@ -99,7 +99,7 @@ pub enum Clocks {
 }
 
 /// How a client acquires a free lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FreeLock {
     /// With the script.
     ByScript,

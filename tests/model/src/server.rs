@@ -138,12 +138,17 @@ impl Server {
     }
 
     /// Executes a command of a client.
-    pub(crate) fn execute(&mut self, now: Tick, request: &Request, scope: &Scope) -> Answered {
+    pub(crate) fn execute(
+        &mut self,
+        now: Tick,
+        request: &Request,
+        (free_lock, tokens): (FreeLock, Tokens),
+    ) -> Answered {
         let frame = self.call(now, &request.bytes);
         let reply = TimedAnswer::read(request.operation, frame.value());
         let mut answer = reply.expect("a reply of the embedded node").answer;
         if let Answer::Count(Ok(is_raised)) = &mut answer {
-            match scope.free_lock {
+            match free_lock {
                 FreeLock::ByCommands | FreeLock::ByScript => {}
                 FreeLock::TokenUnchecked => *is_raised = true,
                 FreeLock::TokenUnconfirmed => *is_raised = false,
@@ -156,7 +161,7 @@ impl Server {
             answer,
             grants: 0,
         };
-        if scope.tokens == Tokens::LargestIncrement && answered.takes_key() {
+        if tokens == Tokens::LargestIncrement && answered.takes_key() {
             self.grants += 1;
         }
         answered.grants = self.grants;

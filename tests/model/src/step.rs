@@ -7,6 +7,7 @@ use quorlock_core::commands::{Answer, Command, Instruction, NextStep, NodeState,
 use quorlock_core::{CommandError, Event, NodeId, Problem};
 
 use crate::client::Client;
+use crate::memo;
 use crate::scope::{Scope, Tokens, Until, Who, instant, nodes};
 use crate::server::{Answered, Request};
 use crate::world::World;
@@ -272,22 +273,18 @@ impl World {
     }
 
     fn execute(&mut self, node: NodeId, request: &Request, scope: &Scope) -> Answered {
-        let now = self.now;
-        let server = self.server(node);
-        let compares = matches!(request.operation, Operation::Release | Operation::Extend);
-        let foreign = (compares && server.is_held_by_another(request)).then(|| server.held(now));
-        let answered = self.server_mut(node).execute(now, request, scope);
-        if let Some(before) = foreign {
-            self.history.met_foreign = true;
-            self.history.touched_foreign |= self.server(node).held(now) != before;
-        }
-        answered
+        let server = &mut self.servers[node.index()];
+        let executed = memo::execute(server, self.now, request, scope);
+        *server = executed.server;
+        self.history.met_foreign |= executed.met_foreign;
+        self.history.touched_foreign |= executed.touched_foreign;
+        executed.answered
     }
 
     fn read(&mut self, who: Who, node: NodeId) {
         if let Some(answered) = self.link_mut(who, node).answers.pop_front() {
-            let now = instant(self.now);
-            self.client_mut(who).read(now, node, answered);
+            let client = &mut self.clients[who.index()];
+            (*client, _) = memo::read(client, self.now, node, &answered);
         }
     }
 
@@ -409,8 +406,8 @@ impl World {
 
     /// The next reply leads to no command and to no event but the result of a release, so the client may read it at once. This
     /// does not apply if connections may break, because the reply may then be lost.
-    fn answer_decides_nothing(&self, who: Who, node: NodeId, scope: &Scope) -> bool {
-        let Some(answered) = self.link(who, node).answers.front() else {
+    fn answer_decides_nothing(&mut self, who: Who, node: NodeId, scope: &Scope) -> bool {
+        let Some(answered) = self.link(who, node).answers.front().cloned() else {
             return false;
         };
         if answered.operation == Operation::Release {
@@ -419,10 +416,8 @@ impl World {
         if scope.faults.breaks > 0 {
             return false;
         }
-        let now = instant(self.now);
-        let mut client = self.client(who).clone();
-        client.read(now, node, answered.clone());
-        matches!(client.set.poll(), NextStep::Sleep(_))
+        let (_, has_work) = memo::read(&mut self.clients[who.index()], self.now, node, &answered);
+        !has_work
     }
 
     /// The next command is a release, and its key does not exist and can't come back: owners are unique, and no acquire of an

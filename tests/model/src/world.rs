@@ -16,8 +16,8 @@ use crate::server::{Held, Link, Server};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     pub(crate) now: Tick,
-    clients: [Part<Client>; 2],
-    servers: [Part<Server>; NODES],
+    pub(crate) clients: [Part<Client>; 2],
+    pub(crate) servers: [Part<Server>; NODES],
     links: [[Part<Link>; NODES]; 2],
     pub(crate) resource: Resource,
     /// Faults that may still happen.
@@ -76,9 +76,9 @@ impl World {
 
     /// Updates the hashes of changed parts.
     pub(crate) fn seal(&mut self) {
-        self.clients.iter_mut().for_each(Part::seal);
-        self.servers.iter_mut().for_each(Part::seal);
-        self.links.iter_mut().flatten().for_each(Part::seal);
+        self.clients.iter_mut().for_each(|it| _ = it.seal());
+        self.servers.iter_mut().for_each(|it| _ = it.seal());
+        self.links.iter_mut().flatten().for_each(|it| _ = it.seal());
     }
 
     pub(crate) fn client(&self, who: Who) -> &Client {
@@ -226,12 +226,14 @@ impl<T: Clone + Hash> Part<T> {
         Arc::make_mut(&mut self.value)
     }
 
-    pub(crate) fn seal(&mut self) {
+    /// Updates the hash, and returns it.
+    pub(crate) fn seal(&mut self) -> u64 {
         if self.changed {
             let [one, two, three, four] = SEEDS;
             self.hash = RandomState::with_seeds(one, two, three, four).hash_one(&self.value);
             self.changed = false;
         }
+        self.hash
     }
 }
 
