@@ -347,9 +347,9 @@ impl Job {
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
             let marks = Doubt::of_marks(&status, asked, self.request.client().votes_needed());
             *doubt = marks.or_else(|| match status.holder {
-                Holder::Held { .. } => self.running_at(asked),
+                // a free lock may be a split vote, which another host is about to win
+                Holder::Done(_) | Holder::Free | Holder::Held { .. } => self.running_at(asked),
                 Holder::Unknown => doubt.take(),
-                Holder::Done(_) | Holder::Free => None,
             });
         }
         None

@@ -150,6 +150,48 @@ fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
     }
 }
 
+/// Four hosts start at the same time, so some see a split vote and no holder. Each host that has to wait is paused until the mark
+/// has expired.
+fn runs_after_a_split_vote(seed: u64) -> usize {
+    let world = Hosts::new(3, seed);
+    let hosts = [(); 4].map(|()| {
+        let job = world.builder().build().unwrap().job("job").every(INTERVAL);
+        let clock = world.clone();
+        world.spawn(async move {
+            clock.sleep(Duration::from_secs(1)).await;
+            let mut waiting = pin!(job.acquire_within(INTERVAL));
+            let interrupted = async {
+                clock.sleep(Duration::from_millis(500)).await;
+                None
+            };
+            let early = smol::future::or(async { Some(waiting.as_mut().await) }, interrupted);
+            let Some(turn) = early.await else {
+                clock.sleep(INTERVAL * 3 / 5).await;
+                return matches!(waiting.await, Ok(JobTurn::Mine(_)));
+            };
+            let Ok(JobTurn::Mine(guard)) = turn else {
+                return false;
+            };
+            let work = Duration::from_secs(2);
+            clock.sleep(work).await;
+            guard.finish(job.rest(work)).await;
+            true
+        })
+    });
+    world.run(async {
+        let mut runs = 0;
+        for host in hosts {
+            runs += usize::from(host.await);
+        }
+        runs
+    })
+}
+
+#[test]
+fn a_host_that_has_seen_no_holder_may_have_missed_the_mark_too() {
+    assert!(always(|seed| runs_after_a_split_vote(seed) == 1));
+}
+
 #[test]
 fn a_host_that_is_a_little_late_takes_over_a_failed_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
