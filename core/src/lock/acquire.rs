@@ -182,6 +182,8 @@ impl Acquisition {
         let is_late = self.request.wait.deadline() <= cx.now;
         match &self.state {
             State::Acquiring(_) => self.on_round_timeout(cx, is_late),
+            // a sleeper waits for another lock, so its own last round is out of date
+            State::BackingOff(plan) if plan.at == Instant::NEVER => Next::FailQueued(None),
             State::BackingOff(_) if is_late => self.fail_between_rounds(cx, None),
             State::BackingOff(plan) if plan.no_room => {
                 Next::FailQueued(Some(AcquireFailure::Unreachable))

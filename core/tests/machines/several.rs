@@ -442,6 +442,33 @@ fn a_sleeper_reports_the_holder_at_its_deadline() {
     }
 }
 
+/// The round of the sleeper was lost long ago, to an owner that has gone or to an outage that has ended.
+#[test]
+fn a_sleeper_reports_the_holder_and_not_its_own_last_round() {
+    for others in [held(5), Said::ConnectionLost] {
+        let mut world = World::new(3);
+        world.acquire_all(&["a", "c"], Wait::Until(at(300)));
+        let lost = world.command(Operation::Acquire);
+        world.answer(0, &lost, held(5));
+        world.answer(1, &lost, others.clone());
+        world.answer(2, &lost, others.clone());
+        while world.next_command().is_some() {}
+        world.acquire_all(BOTH, Wait::Forever);
+        let won = world.command(Operation::Acquire);
+        world.answer_all(&won, &Said::Done);
+        acquired(world.event());
+        for now in [100, 300] {
+            world.now = at(now);
+            world.set.handle_timeout(world.now);
+        }
+        let reason = failure(world.event()).reason;
+        assert!(
+            matches!(reason, AcquireFailure::Contended { free_in } if free_in > Some(millis(600))),
+            "{others:?}: {reason:?}"
+        );
+    }
+}
+
 #[test]
 fn closing_fails_thousands_of_sleepers_without_a_round() {
     let (mut world, _) = holding_latches();
