@@ -58,7 +58,9 @@ const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 pub(crate) struct Acquisition {
     id: Id,
     pub(crate) request: AcquireRequest,
-    pub(crate) requested: Instant,
+    requested: Instant,
+    /// Its rank among the sleepers: when it last lost a round, or else when it was requested.
+    pub(crate) waits_since: Instant,
     /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
     received: Instant,
     /// `None` without fair queues.
@@ -137,10 +139,12 @@ impl Acquisition {
                 ..History::NONE
             })
         });
+        let requested = request.requested.map_or(cx.now, |at| at.min(cx.now));
         Self {
             id,
             places: request.place(&cx.config).map(Places::lasting),
-            requested: request.requested.map_or(cx.now, |at| at.min(cx.now)),
+            requested,
+            waits_since: requested,
             received: cx.now,
             request,
             state: State::BackingOff(RetryPlan::at(cx.now)),
@@ -747,6 +751,7 @@ impl Acquisition {
             return self.fail(cx, &round, reason);
         }
         cx.learn_from(&round);
+        self.waits_since = cx.now;
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
         history.slow = NodeSet::EMPTY;

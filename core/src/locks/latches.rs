@@ -17,7 +17,8 @@ use crate::util::slab::Id;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Latches {
     taken: BTreeMap<Bytes, Id>,
-    /// The locks that wait for the latch of a key, by the time of their requests. A lock waits for one latch at a time.
+    /// The locks that wait for the latch of a key, oldest first. A lock waits for one latch at a time. After a lost round it
+    /// counts as new. Otherwise, old waiters for busy keys could take turns on a latch without end.
     sleepers: BTreeSet<(Bytes, Instant, Id)>,
 }
 
@@ -36,12 +37,12 @@ impl Latches {
         };
         let busy = self.blocker(locks, id).map(|(key, _)| key.clone());
         for key in lock.request.keys.iter() {
-            self.sleepers.remove(&(key.clone(), lock.requested, id));
+            self.sleepers.remove(&(key.clone(), lock.waits_since, id));
             if busy.is_none() || reserves {
                 self.taken.entry(key.clone()).or_insert(id);
             }
         }
-        let place = busy.map(|key| (key, lock.requested, id));
+        let place = busy.map(|key| (key, lock.waits_since, id));
         place.map(|place| self.sleepers.insert(place)).is_none()
     }
 
@@ -57,7 +58,7 @@ impl Latches {
                 self.taken.remove(key);
             }
             if let Some(lock) = found.acquisition {
-                self.sleepers.remove(&(key.clone(), lock.requested, id));
+                self.sleepers.remove(&(key.clone(), lock.waits_since, id));
             }
         }
         // Now and then, the oldest sleeper reserves its free keys and pauses. Other clients can get them meanwhile, and its other
@@ -75,7 +76,7 @@ impl Latches {
     /// The oldest sleeper of a key whose latch is free.
     fn next(&self, key: &Bytes) -> Option<(Instant, Id)> {
         let first = (key.clone(), Instant::ORIGIN, Id::of_place(0));
-        let (of, requested, id) = self.sleepers.range(first..).next()?;
-        (of == key && !self.taken.contains_key(key)).then_some((*requested, *id))
+        let (of, since, id) = self.sleepers.range(first..).next()?;
+        (of == key && !self.taken.contains_key(key)).then_some((*since, *id))
     }
 }

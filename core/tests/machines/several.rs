@@ -469,6 +469,34 @@ fn a_sleeper_reports_the_holder_and_not_its_own_last_round() {
     }
 }
 
+/// Another client holds the second key of each waiter. Their rounds take so long that one of them always wants to ask again.
+#[test]
+fn waiters_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
+    const WAITERS: usize = 30;
+    let mut world = World::new(1);
+    for count in 0..WAITERS {
+        let keys = Keys::new(["a".to_owned(), format!("b{count}")]).unwrap();
+        let request = AcquireRequest {
+            keys,
+            ..World::request(Wait::Forever)
+        };
+        world.set.acquire(world.now, request).unwrap();
+    }
+    world.now += millis(1);
+    world.acquire_all(&["a", "c"], Wait::Forever);
+    let mut rounds = (0..100 * WAITERS).map(|_| {
+        world.set.handle_timeout(world.now);
+        let acquire = world.command(Operation::Acquire);
+        world.now += millis(10);
+        world.answer(0, &acquire, held(500));
+        acquire
+    });
+    assert_eq!(
+        rounds.position(|it| it.keys.iter().any(|key| key == "c")),
+        Some(WAITERS)
+    );
+}
+
 #[test]
 fn closing_fails_thousands_of_sleepers_without_a_round() {
     let (mut world, _) = holding_latches();
