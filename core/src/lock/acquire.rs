@@ -207,6 +207,12 @@ impl Acquisition {
         self.request.keys.are_several() && self.waits_in_client()
     }
 
+    /// Whether the last lost round has met a client that asked at about the same time.
+    pub(crate) fn has_met_rival(&self) -> bool {
+        let last = self.history().last_round;
+        last.is_some_and(|round| round.first_rival().is_some())
+    }
+
     /// Lets the timer start the next round.
     pub(crate) const fn pause_until(&mut self, at: Instant) {
         self.state = State::BackingOff(RetryPlan::at(at));

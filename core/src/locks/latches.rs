@@ -9,6 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::table::Table;
+use crate::lock::acquire::Acquisition;
 use crate::lock::context::Context;
 use crate::time::Instant;
 use crate::util::slab::Id;
@@ -64,9 +65,11 @@ impl Latches {
         // Now and then, the oldest sleeper reserves its free keys and pauses. Other clients can get them meanwhile, and its other
         // keys may become free. Without that, a busy client would starve both.
         let one_in = u64::from(cx.config.max_handovers) + 1;
-        let pauses = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
+        let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
+        // A rival needs the nodes that a lost round gives back. If the next sleeper took them at once, no client might ever win.
+        let pauses = reserves || found.acquisition.is_some_and(Acquisition::has_met_rival);
         while let Some((_, next)) = keys.iter().filter_map(|key| self.next(key)).min() {
-            if self.take(locks, next, pauses) || pauses {
+            if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
                 locks.acquiring(next, |lock| lock.pause_until(at));
             }

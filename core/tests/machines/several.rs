@@ -10,8 +10,8 @@ use quorlock_core::{
 
 use crate::support::told::{LEFT, connect, world_of};
 use crate::support::{
-    CLIENT_ID, Command, Said, World, acquired, at, config, failed, failure, held, millis, node,
-    nodes, released,
+    CLIENT_ID, Command, Said, TTL, World, acquired, at, config, failed, failure, held, millis,
+    node, nodes, released,
 };
 
 const BOTH: &[&str] = &["b", "a"];
@@ -495,6 +495,25 @@ fn waiters_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
         rounds.position(|it| it.keys.iter().any(|key| key == "c")),
         Some(WAITERS)
     );
+}
+
+/// If the sleepers of several clients asked one after the other without a pause, they would split the vote again and again.
+#[test]
+fn after_a_round_that_a_rival_has_won_the_next_sleeper_pauses() {
+    for (left, pauses) in [(TTL, true), (TTL / 2, false)] {
+        let mut world = World::new(1);
+        world.acquire_all(BOTH, Wait::Until(at(3)));
+        world.acquire_all(&["a", "c"], Wait::Forever);
+        let lost = world.command(Operation::Acquire);
+        world.now = at(2);
+        world.answer(0, &lost, held(left));
+        assert_eq!(asks_by(&mut world, 2), !pauses, "{left} ms left");
+        if pauses {
+            world.now = at(2 + 2 * 16);
+            assert!(asks_by(&mut world, 2 + 2 * 16));
+            assert_eq!(*world.last.unwrap().keys, ["a", "c"]);
+        }
+    }
 }
 
 #[test]
