@@ -52,6 +52,8 @@ struct State {
     random: Rng,
     /// See [`Hosts::rough`].
     is_rough: bool,
+    /// See [`Hosts::uneven`].
+    is_uneven: bool,
     /// How often programs have read the clock at this instant.
     readings: u32,
 }
@@ -83,6 +85,8 @@ struct Link {
     broken: bool,
     /// The socket accepts no bytes until then.
     full_until: Duration,
+    /// How long each message takes in an [uneven](Hosts::uneven) world.
+    distance: Option<Duration>,
     to_node: Duration,
     to_client: Duration,
     input: BytesMut,
@@ -119,6 +123,7 @@ impl Hosts {
                 links: Vec::new(),
                 random: Rng::with_seed(seed),
                 is_rough: false,
+                is_uneven: false,
                 readings: 0,
             }),
             tasks: Mutex::default(),
@@ -131,6 +136,14 @@ impl Hosts {
     #[must_use]
     pub fn rough(self) -> Self {
         self.state().is_rough = true;
+        self
+    }
+
+    /// Gives each connection a delay of its own, which never changes. So each client is the first on some nodes every time,
+    /// and chance does not end a split vote.
+    #[must_use]
+    pub fn uneven(self) -> Self {
+        self.state().is_uneven = true;
         self
     }
 
@@ -273,6 +286,11 @@ impl State {
         Duration::from_micros(self.random.u64(100..2_000))
     }
 
+    /// When a message arrives that is sent over this link now.
+    fn arrival(&mut self, link: usize) -> Duration {
+        self.now + self.links[link].distance.unwrap_or_else(|| self.delay())
+    }
+
     /// Whether a rough world makes trouble now. It does so one time in `times`.
     fn stumbles(&mut self, times: u32) -> bool {
         self.is_rough && self.random.u32(..times) == 0
@@ -339,7 +357,7 @@ impl State {
         for (id, bytes) in sent {
             let is_it = |link: &Link| link.open && (link.node, link.id) == (index, id);
             if let Some(place) = self.links.iter().position(is_it) {
-                let at = self.links[place].to_client.max(self.now + self.delay());
+                let at = self.arrival(place).max(self.links[place].to_client);
                 self.links[place].to_client = at;
                 self.plan(at, Event::ToClient(place, bytes));
             }
@@ -378,7 +396,10 @@ impl Runtime for Hosts {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let id = state.nodes[node].node.connect().map_err(io::Error::other)?;
+        let micros = [50, 100, 300, 2_000][state.random.usize(..4)] + state.random.u64(..50);
+        let distance = state.is_uneven.then_some(Duration::from_micros(micros));
         state.links.push(Link {
+            distance,
             node,
             id,
             open: true,
@@ -510,7 +531,7 @@ impl Stream for End {
             state.links[self.1].full_until = state.now + state.delay();
         }
         let bytes = &bytes[..state.piece(bytes.len())];
-        let at = state.links[self.1].to_node.max(state.now + state.delay());
+        let at = state.arrival(self.1).max(state.links[self.1].to_node);
         state.links[self.1].to_node = at;
         state.plan(at, Event::ToNode(self.1, bytes.into()));
         Poll::Ready(Ok(bytes.len()))

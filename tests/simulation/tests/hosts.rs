@@ -321,6 +321,45 @@ fn a_whole_crowd_finds_the_only_free_permit() {
     });
 }
 
+/// The longest time in which no lock is granted, if six clients want each pair of three keys at the same time.
+fn longest_stall(seed: u64) -> Duration {
+    let world = Hosts::new(5, seed).uneven();
+    let start = Duration::from_secs(1);
+    let mut tasks = Vec::new();
+    for _ in 0..6 {
+        let client = world.builder().build().unwrap();
+        for pair in [["a", "b"], ["a", "c"], ["b", "c"]] {
+            let (request, clock) = (client.lock_all(pair), world.clone());
+            tasks.push(world.spawn(async move {
+                clock
+                    .sleep(start + clock.random(Duration::from_millis(1)))
+                    .await;
+                let guard = request.acquire_within(INTERVAL).await;
+                drop(guard.unwrap());
+                clock.time()
+            }));
+        }
+    }
+    let mut times = world.run(async move {
+        let mut times = vec![start];
+        for task in tasks {
+            times.push(task.await);
+        }
+        times
+    });
+    times.sort();
+    let stalls = times.windows(2).map(|it| it[1].abs_diff(it[0]));
+    stalls.max().unwrap()
+}
+
+/// The mean is about 28 ms. If sleepers do not pause for rivals, it is over 60 ms, and a rare stall takes seconds.
+#[test]
+fn clients_that_want_several_keys_end_their_split_votes_soon() {
+    let mean = (0..60).map(longest_stall).sum::<Duration>() / 60;
+    println!("{mean:?}");
+    assert!(mean < Duration::from_millis(48), "{mean:?}");
+}
+
 /// The largest number of workers that get a lock which a third program has left to them. `adopted`: they use its ticket.
 /// Otherwise they wait for the lock.
 fn most_who_get_it(seed: u64, adopted: bool) -> usize {
