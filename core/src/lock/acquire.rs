@@ -313,7 +313,7 @@ impl Acquisition {
         let keys = &self.request.keys;
         let granting = cx.nodes.granting;
         let group = cx.group(keys, granting);
-        let server_us = cx.nodes.server_us(cx.now);
+        let server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
         let seen = self.history.as_ref().and_then(|it| it.highest_counter);
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
@@ -340,6 +340,17 @@ impl Acquisition {
             }
         }
         self.decide(cx)
+    }
+
+    /// How far a token is ahead of the servers' time after one that was too low: as long as the lost rounds took. Otherwise, a
+    /// client near the nodes could raise the counter each time while our command is on its way.
+    fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
+        if self.history().tokens_too_low == 0 {
+            return Duration::ZERO;
+        }
+        // a node refuses a lead of a quarter of the longest lease
+        let most = SLOW_NODE.min(cx.config.max_ttl.as_duration() / 8);
+        cx.now.duration_since(contest.began).min(most)
     }
 
     /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for

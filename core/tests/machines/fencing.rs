@@ -2,10 +2,10 @@
 
 use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
 use quorlock_core::event::AcquireFailure;
-use quorlock_core::{Config, Event, Fencing, FencingToken, Problem, Wait};
+use quorlock_core::{AcquireRequest, Config, Event, Fencing, FencingToken, Problem, Ttl, Wait};
 
 use crate::support::{
-    Command, Said, World, acquired, at, config, failed, failure, held, node, nodes,
+    Command, Said, World, acquired, at, clock, config, failed, failure, held, node, nodes,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -123,6 +123,52 @@ fn a_round_with_a_low_token_is_repeated_at_once_above_the_counters() {
     }
     let acquired = acquired(world.event());
     assert_eq!((acquired.token, acquired.rounds), (second.token, 2));
+}
+
+/// The node is 20 ms away. A client next to it takes the lock for a moment, 5 ms before each of our commands arrives.
+#[test]
+fn a_distant_client_gets_a_free_lock_that_a_near_client_takes_often() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Try);
+    let mut sent_ms = 0;
+    while let Some(command) = world.poll_command() {
+        // the client knows the time of the node 20 ms late, and the command takes another 20 ms
+        let counter = EPOCH + (sent_ms + 40 - 5) * 1_000 + MARGIN;
+        sent_ms += 40;
+        world.now = at(sent_ms);
+        if command.token.unwrap().get() > counter {
+            world.answer(0, &command, Said::Done);
+        } else {
+            world.answer(0, &command, Said::TokenTooLow(counter));
+        }
+    }
+    assert_eq!(acquired(world.event()).rounds, 2);
+}
+
+/// A node refuses a token that is ahead by a quarter of the longest lease.
+#[test]
+fn a_slow_answer_does_not_push_the_next_token_far_ahead() {
+    for (max_ttl_ms, lead_ms) in [(10_000, 400), (2_000, 250)] {
+        let max_ttl = Ttl::from_millis(max_ttl_ms);
+        let mut world = World::unconnected(&Config {
+            max_ttl,
+            ..fenced(1)
+        });
+        let facts = ServerInfo {
+            can_kill: true,
+            clock: Some(clock(&world, 0)),
+            ..ServerInfo::default()
+        };
+        world.ready_with(0, facts);
+        let request = AcquireRequest::new("job", max_ttl);
+        world.set.acquire(world.now, request).unwrap();
+        let first = world.command(Operation::Acquire);
+        let counter = first.token.unwrap().get();
+        world.now = at(900);
+        world.answer(0, &first, Said::TokenTooLow(counter));
+        let second = world.command(Operation::Acquire).token.unwrap().get();
+        assert_eq!(second - counter, (900 + lead_ms) * 1_000);
+    }
 }
 
 #[test]
