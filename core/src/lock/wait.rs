@@ -160,10 +160,14 @@ impl Acquisition {
         plan.our_turn |= is_fair;
         let held_on = plan.held_on;
         let at = if !self.could_win_without(cx, held_on) {
-            if !is_fair {
+            if is_fair {
+                soon(cx)
+            } else if self.is_told_enough(cx, held_on) {
                 return Next::Stay;
+            } else {
+                // a late node may have no key, and then it sends no message
+                cx.now + cx.random.jitter(cx.config.timing.retry.longest)
             }
-            soon(cx)
         } else if is_fair {
             // the next waiter of a fair queue has no rivals
             cx.now

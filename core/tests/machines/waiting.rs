@@ -102,6 +102,27 @@ fn a_node_that_sends_a_message_is_not_late() {
     assert!(asks_by(&mut world, 20));
 }
 
+/// An old key blocks the first node. The third one is free, but late for another lock when the second one reports the release.
+#[test]
+fn a_waiter_asks_again_if_it_needs_only_the_vote_of_a_late_node() {
+    let mut world = waiting(3);
+    assert!(asks_by(&mut world, LEFT + 8));
+    let command = world.last.clone().unwrap();
+    world.answer(0, &command, held(5_000));
+    world.answer(1, &command, held(5_000));
+    assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
+    world.acquire_key("other", Wait::Try);
+    let other = world.command(Operation::Acquire);
+    world.answer(0, &other, held(TTL));
+    world.run_to(LEFT + 50);
+    free(&mut world, 1);
+    world.answer(2, &command, Said::Done);
+    world.answer(1, &other, held(TTL));
+    world.answer(2, &other, held(TTL));
+    while world.poll_command().is_some() {}
+    assert!(asks_by(&mut world, LEFT + 300));
+}
+
 /// The nodes may have refused the second lock and released the key before they got the subscription.
 #[test]
 fn a_lock_tries_again_after_the_subscription_of_another_one() {
