@@ -4,7 +4,8 @@
 //! counter, and then raises the counter to the token. The quorums of two holders share a node, so the later holder has the larger
 //! token. That does not depend on clocks. The client proposes the time of the servers, so one round is nearly always enough. This
 //! also keeps the order after a node has lost its counter and was in quarantine. All keys share 65,536 counters: now and then
-//! that costs a second round, but it never breaks the order.
+//! that costs a second round, but it never breaks the order. After a token that was too low, the client proposes a time a little
+//! ahead, so that a distant client is not outbid again and again.
 //!
 //! It would be wrong to let each node increment its own counter and to take the largest one. If the counters differ, two holders
 //! with the quorums {1, 2} and {1, 3} can get the same number.

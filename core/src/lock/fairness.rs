@@ -20,7 +20,8 @@ use crate::owner::Owner;
 /// overtake those with one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Fairness {
-    /// The first client to ask for a free lock gets it. Only the waiters of the same client are served in order.
+    /// The first client to ask for a free lock gets it. Only waiters of the same client that want the same keys are served in
+    /// order.
     #[default]
     Off,
     /// Waiters get the lock in the order of their requests, by the servers' time. Each node keeps a queue of up to 256 places for
