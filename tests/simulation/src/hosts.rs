@@ -396,8 +396,10 @@ impl Runtime for Hosts {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let id = state.nodes[node].node.connect().map_err(io::Error::other)?;
-        let micros = [50, 100, 300, 2_000][state.random.usize(..4)] + state.random.u64(..50);
-        let distance = state.is_uneven.then_some(Duration::from_micros(micros));
+        let distance = state.is_uneven.then(|| {
+            let micros = [50, 100, 300, 2_000][state.random.usize(..4)];
+            Duration::from_micros(micros + state.random.u64(..50))
+        });
         state.links.push(Link {
             distance,
             node,
