@@ -43,7 +43,7 @@ fn i18_locks_go_with_their_slots_through_a_cluster() {
 /// Nodes forbid commands and answer with errors, and late commands overtake their releases.
 #[test]
 fn i18_nodes_may_refuse_commands() {
-    sweep_all_events(Profile::Restricted, seeds(700_000, SEEDS));
+    sweep_all_events(Profile::Restricted, seeds(700_000, 2 * SEEDS));
 }
 
 /// Of two clients with the same ticket, at most one gets the lock, whatever goes wrong.
