@@ -237,10 +237,11 @@ impl Acquisition {
             && !group.suffices_without(held_on)
     }
 
-    /// Whether a quorum is possible without these nodes. Nodes that are late or not connected yet do not count.
+    /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.
     pub(super) fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
-        let missing = cx.nodes.late_at(cx.now).union(cx.nodes.awaited);
         let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let unusable = group.voters.difference(cx.nodes.granting);
+        let missing = cx.nodes.late_at(cx.now).union(unusable);
         group.suffices_without(refusing.union(missing))
     }
 }

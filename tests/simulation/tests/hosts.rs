@@ -419,3 +419,29 @@ fn one_of_two_clients_with_the_same_ticket_gets_the_lock() {
 fn without_the_ticket_both_get_the_lock() {
     assert!(!always(|seed| most_who_get_it(seed, false) == 1));
 }
+
+/// How long a lock stays free although a client waits for it, while one node is down.
+fn wake_up_without_a_node(seed: u64) -> Duration {
+    let world = Hosts::new(3, seed);
+    world.refuse(usize::try_from(seed % 3).unwrap(), INTERVAL);
+    let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+    world.clone().run(async move {
+        let guard = holder.lock("key").acquire().await.unwrap();
+        world.sleep(Duration::from_secs(2)).await;
+        let waiter = world.spawn(waiter.lock("key").acquire());
+        world.sleep(world.random(Duration::from_secs(1))).await;
+        let released = world.time();
+        drop(guard);
+        let _guard = waiter.await.unwrap();
+        world.time().saturating_sub(released)
+    })
+}
+
+#[test]
+fn a_release_wakes_a_waiter_although_a_node_is_down() {
+    assert!(always(|seed| {
+        let free = wake_up_without_a_node(seed);
+        println!("seed {seed}: {free:?}");
+        free < Duration::from_millis(25)
+    }));
+}
