@@ -497,11 +497,14 @@ impl Acquisition {
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
         let is_current = self.attempt == attempt;
-        if cx.nodes.late.contains(node)
-            && answer == Ok(AcquireReply::Granted)
+        if answer == Ok(AcquireReply::Granted)
             && let Some(history) = &mut self.history
         {
-            history.slow.insert(node);
+            let (former, refusals) = (&mut history.former_owner, &history.refusals);
+            former.on_granted(cx.now, node, refusals);
+            if cx.nodes.late.contains(node) {
+                history.slow.insert(node);
+            }
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
@@ -588,17 +591,30 @@ impl Acquisition {
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
     fn note_owner(&mut self, cx: &Context, node: NodeId, left: Duration) {
-        if let State::Acquiring(round) = &mut self.state {
-            let lease = self.request.ttl.as_duration();
-            // no owner renews a key that lasts longer than any lease, such as the mark of a finished job
-            let is_lease = left <= cx.config.max_ttl.as_duration();
-            if is_lease && round.contest.is_rival(cx.now, left, lease) {
-                round.contest.rivals.insert(node);
-            }
-            let adopts = self.request.adopts.is_some();
-            if is_lease && !adopts && self.pushed_by.contains(node) && !round.freed.contains(node) {
-                self.history_mut().former_owner.held_on.insert(node);
-            }
+        // no owner renews a key that lasts longer than any lease, such as the mark of a finished job
+        if left > cx.config.max_ttl.as_duration() {
+            return;
+        }
+        let lease = self.request.ttl.as_duration();
+        let Some(round) = self.latest_round() else {
+            return;
+        };
+        let is_outdated = round.freed.contains(node);
+        if let State::Acquiring(round) = &mut self.state
+            && round.contest.is_rival(cx.now, left, lease)
+        {
+            round.contest.rivals.insert(node);
+        }
+        if !is_outdated && self.request.adopts.is_none() && self.pushed_by.contains(node) {
+            self.history_mut().former_owner.on_held(node);
+        }
+    }
+
+    /// The open round, or else the last lost one.
+    pub(super) fn latest_round(&mut self) -> Option<&mut Round> {
+        match &mut self.state {
+            State::Acquiring(round) => Some(round),
+            State::BackingOff(_) | State::Queued(_) => self.history.as_mut()?.last_round.as_mut(),
         }
     }
 
@@ -683,10 +699,8 @@ impl Acquisition {
         };
         cx.learn_from(&round);
         if let Some(history) = &mut self.history {
-            let (former, refusals) = (&mut history.former_owner, &history.refusals);
-            let at = former.grant_at(cx.now, &round, refusals);
-            if at > cx.now {
-                return self.wait_for_former_owner(cx, &round, at);
+            if let Some(delay) = history.former_owner.delay(cx.now, &round) {
+                return self.wait_for_former_owner(cx, &round, cx.now + delay);
             }
             history.contention.learn(Decision::Won);
         }

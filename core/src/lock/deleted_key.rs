@@ -23,55 +23,50 @@ const MARGIN: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FormerOwner {
     /// Nodes where another owner had the key. They would have reported its release.
-    pub(crate) held_on: NodeSet,
-    /// Nodes that had reported no release when the waiter began to wait for the owner.
-    silent: NodeSet,
-    /// The lock is granted only then, so that the former owner can notice the loss.
-    grant_at: Instant,
+    held_on: NodeSet,
+    /// Nodes that have granted the lock without such a report.
+    deleted_on: NodeSet,
+    /// The former owner has noticed the loss by then.
+    notices_by: Instant,
 }
 
 impl FormerOwner {
     pub(crate) const NONE: Self = Self {
         held_on: NodeSet::EMPTY,
-        silent: NodeSet::EMPTY,
-        grant_at: Instant::ORIGIN,
+        deleted_on: NodeSet::EMPTY,
+        notices_by: Instant::ORIGIN,
     };
 
-    /// When the lock may be granted after this round has won. That is now if a quorum of the granting nodes either had no other
-    /// owner, or has reported its release. Each further answer may complete that quorum.
-    pub(crate) fn grant_at(&mut self, now: Instant, round: &Round, refusals: &Refusals) -> Instant {
+    /// Another owner has the key on this node, and the node will report its release.
+    pub(crate) const fn on_held(&mut self, node: NodeId) {
+        self.held_on.insert(node);
+        self.deleted_on.remove(node);
+    }
+
+    /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.
+    ///
+    /// A key that was found deleted stays so, because the message may be about our own release of a lost round.
+    pub(crate) const fn forget(&mut self, nodes: NodeSet) {
+        self.held_on = self.held_on.difference(nodes);
+    }
+
+    /// A node has granted the lock, in a round that may still be lost.
+    pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId, refusals: &Refusals) {
         // where the lease has ended, there is no release to report
-        let ended = |refusal: &&LastRefusal| running_lease(refusal, now).is_none();
-        for refusal in refusals.iter().filter(ended) {
-            self.held_on.remove(refusal.node);
+        if self.held_on.remove(node)
+            && let Some(left) = refusals.of(node).and_then(|it| running_lease(it, now))
+        {
+            self.deleted_on.insert(node);
+            self.notices_by = self.notices_by.max(now + next_renewal_within(left));
         }
-        let told = round
-            .granted
-            .difference(self.held_on)
-            .difference(self.silent);
-        if told.len() >= round.group.needed {
-            return now;
-        }
-        let granted = round.granted.intersection(self.held_on);
-        let refusals = refusals.iter();
-        let refusals = refusals.filter(|refusal| granted.contains(refusal.node));
-        if let Some(left) = refusals.filter_map(|it| running_lease(it, now)).max() {
-            self.grant_at = now + next_renewal_within(left);
-            self.silent = core::mem::take(&mut self.held_on);
-        }
-        self.grant_at
     }
 
-    /// How much longer the waiter must wait for the owner, although this round has won. `None` if it does not wait for it.
+    /// How much longer the waiter must wait for the owner, although this round has won. `None` if it need not wait, as when a
+    /// quorum of the granting nodes had no deleted key. Each further answer may complete that quorum.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
-        let waits = round.decision() == Decision::Won && self.grant_at > now;
-        waits.then(|| self.grant_at.duration_since(now))
-    }
-
-    /// Stops expecting a message from this node: it has reported a release, or our subscription there has ended.
-    pub(crate) fn forget(&mut self, node: NodeId) {
-        self.held_on.remove(node);
-        self.silent.remove(node);
+        let needs_deleted = round.granted.difference(self.deleted_on).len() < round.group.needed;
+        let waits = round.decision() == Decision::Won && needs_deleted && self.notices_by > now;
+        waits.then(|| self.notices_by.duration_since(now))
     }
 }
 

@@ -15,7 +15,6 @@ use super::context::Context;
 use super::round::Vote;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
-use crate::quorum::Decision;
 use crate::time::Instant;
 
 /// Added to the end of another owner's lease. A key still exists in the millisecond in which it expires (Redis expires at `now >
@@ -108,11 +107,7 @@ impl Acquisition {
 
     /// A node reports that the owner has released the lock there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
-        if !self.keeps_vote_of(node)
-            && let Some(history) = &mut self.history
-        {
-            history.former_owner.forget(node);
-        }
+        self.expect_no_release(node.into());
         if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
             return Next::Stay;
         }
@@ -140,15 +135,11 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// Whether this lock of several keys is passing its vote on this node from a won round to the open round. It does that by a
-    /// release and an acquire. So the node's message is about our own release, and not about the former owner.
-    fn keeps_vote_of(&self, node: NodeId) -> bool {
-        let (State::Acquiring(round), Some(last)) = (&self.state, &self.history().last_round)
-        else {
-            return false;
-        };
-        let kept = last.may_hold().difference(round.refused);
-        self.request.keys.are_several() && last.decision() == Decision::Won && kept.contains(node)
+    /// See [`FormerOwner::forget`](super::deleted_key::FormerOwner::forget).
+    fn expect_no_release(&mut self, nodes: NodeSet) {
+        if let Some(history) = &mut self.history {
+            history.former_owner.forget(nodes);
+        }
     }
 
     /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
@@ -198,11 +189,8 @@ impl Acquisition {
 
     /// These nodes now report releases. A lock that they refused before may already be free.
     pub(crate) fn on_subscribed(&mut self, cx: &Context, nodes: NodeSet) {
-        if let Some(history) = &mut self.history {
-            let held_on = &mut history.former_owner.held_on;
-            *held_on = held_on.difference(nodes);
-        }
-        if let State::Acquiring(round) = &mut self.state {
+        self.expect_no_release(nodes);
+        if let Some(round) = self.latest_round() {
             // These nodes were asked before we subscribed. We would miss a release in between, so treat their refusals as
             // outdated.
             round.freed = round.freed.union(round.asked.intersection(nodes));
@@ -212,9 +200,7 @@ impl Acquisition {
 
     /// This node no longer reports releases.
     pub(crate) fn on_unsubscribed(&mut self, cx: &mut Context, node: NodeId) {
-        if let Some(history) = &mut self.history {
-            history.former_owner.forget(node);
-        }
+        self.expect_no_release(node.into());
         let pause = cx.random.jitter(cx.config.timing.retry.first);
         self.try_again(cx.now + pause);
     }

@@ -254,6 +254,19 @@ impl Hosts {
         state.nodes[node].node.look(state.server_time(), key)?.value
     }
 
+    /// Deletes a key on a node, as an operator does.
+    pub fn delete(&self, node: usize, key: &str) {
+        let mut state = self.state();
+        let now = state.server_time();
+        let node = &mut state.nodes[node].node;
+        let id = node.connect().expect("room for a connection");
+        let mut input = format!("*2\r\n$3\r\nDEL\r\n${}\r\n{key}\r\n", key.len())
+            .as_str()
+            .into();
+        node.handle_input(now, id, &mut input, &mut BytesMut::new());
+        node.disconnect(id);
+    }
+
     /// Whether no task of a driver, no connection and no timer is left.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -445,3 +445,40 @@ fn a_release_wakes_a_waiter_although_a_node_is_down() {
         free < Duration::from_millis(25)
     }));
 }
+
+/// Whether a holder knows of its loss before the waiter gets the lock. An operator deletes the key on one node after the other.
+fn is_told_of_a_deleted_key(seed: u64) -> bool {
+    let lease = Duration::from_secs(3);
+    let world = Hosts::new(3, seed).uneven();
+    if seed.is_multiple_of(4) {
+        world.refuse(0, INTERVAL);
+    }
+    let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+    world.clone().run(async move {
+        let guard = holder.lock("key").ttl(lease).acquire().await.unwrap();
+        world.sleep(world.random(lease)).await;
+        let waiter = world.spawn(waiter.lock("key").ttl(lease).acquire());
+        world.sleep(lease / 6 + world.random(lease)).await;
+        for node in 0..3 {
+            world.delete(node, "key");
+            world.sleep(world.random(lease / 3)).await;
+        }
+        // if the holder has repaired the nodes in time, it keeps the lock
+        let is_told = async {
+            let _next = waiter.await.unwrap();
+            !guard.is_held()
+        };
+        let no_grant = async {
+            world.sleep(lease * 2).await;
+            guard.is_held()
+        };
+        smol::future::or(is_told, no_grant).await
+    })
+}
+
+#[test]
+fn the_holder_of_a_key_that_is_deleted_node_by_node_is_told_first() {
+    assert!(always(
+        |seed| (0..20).all(|it| is_told_of_a_deleted_key(seed * 20 + it))
+    ));
+}
