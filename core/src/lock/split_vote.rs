@@ -124,10 +124,13 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
     }
     let open = round.open();
     let (silent, expected) = (open.intersection(late), open.difference(late));
+    let first = round.granted.union(rivals).union(expected).iter().next();
+    let has_first_node = first.is_some_and(|node| round.granted.contains(node));
     let answered = round.granted.union(round.refused);
     if answered.len() < group.needed {
-        // even if all nodes that have answered granted the lock, it would be too few
-        return if expected.is_empty() {
+        // No client can win without a further node. So the client that has the first node also waits for late ones.
+        let goes_on = round.decision() == Decision::Lost && has_first_node;
+        return if expected.is_empty() && !goes_on {
             SplitStep::CountVotes
         } else {
             SplitStep::Wait
@@ -140,9 +143,8 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
     if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
         return SplitStep::Yield;
     }
-    let contested = round.granted.union(rivals).union(expected);
-    match contested.iter().next() {
-        Some(first) if round.granted.contains(first) => SplitStep::KeepVotes,
+    match first {
+        Some(_) if has_first_node => SplitStep::KeepVotes,
         Some(first) if expected.contains(first) => SplitStep::Wait,
         Some(_) | None => SplitStep::Yield,
     }
@@ -228,6 +230,8 @@ mod tests {
             ("r..", Wait),
             ("rll", CountVotes),
             ("gr.ff", Wait),
+            ("grlff", Wait),
+            ("rglff", CountVotes),
             // only the token was too low, so the next round proposes a higher one
             ("go.", Wait),
             ("gol", Yield),
