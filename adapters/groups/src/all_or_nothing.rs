@@ -13,18 +13,20 @@
 //! ```
 //!
 //! This can't deadlock, because a caller holds nothing while it waits, or only for a short time. (Of the four conditions in
-//! Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed order of the locks would avoid
-//! "circular wait", but all callers would have to know it, and would hold some locks while they wait for others.)
+//! Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed order of the locks alone would
+//! avoid "circular wait", but callers would hold some locks for as long as they wait for others.)
 //!
 //! If two callers have taken each other's lock, both are refused, and that could repeat without end. So after its second refusal,
 //! each caller pauses for a random time before it waits. The pause can double after every further refusal, as for senders on an
 //! Ethernet. A caller may still lose many times, until its deadline.
 //!
 //! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after eight refusals, the caller
-//! keeps its granted locks and waits up to `patience` for the others.
+//! keeps its granted locks and waits up to `patience` for each of the others, in the order of the parts. It only tries the parts
+//! before one that it holds, and starts over with the first part if they are refused. Without that order, such callers would wait
+//! for each other until their patience ends, again and again.
 //!
 //! If a single try gets no answer within `patience`, the patience doubles: otherwise two slow parts would never be granted
-//! together. A caller that waits can't tell a slow part from a busy one, so every fourth round is still a single try.
+//! together. A caller that waits can't tell a slow part from a busy one, so every fifth round is still a single try.
 //!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
@@ -46,10 +48,12 @@ const DOUBLINGS_MAX: u32 = 4;
 /// After this many refusals, a caller that was granted a part also waits for the others for a while.
 const MOST_REFUSALS: u32 = 8;
 
-/// After [`MOST_REFUSALS`], one of this many rounds is still a single try.
-const TRY_EVERY: u32 = 4;
+/// After [`MOST_REFUSALS`], one of this many rounds is still a single try. The number is odd, because a caller may
+/// wait for two parts in turns, and must try each of them.
+const TRY_EVERY: u32 = 5;
 
-/// An acquisition of several locks, all or none. The locks are its parts, numbered from 0.
+/// An acquisition of several locks, all or none. The locks are its parts, numbered from 0. All callers should number their locks
+/// in the same order; otherwise they can hold each other up for a long time.
 ///
 /// After each call, do what [`poll_step`](Self::poll_step) returns until it returns `None`. Call
 /// [`handle_timeout`](Self::handle_timeout) at the time of [`poll_timeout`](Self::poll_timeout).
@@ -133,7 +137,7 @@ enum Standing {
 /// The state of the whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum OverallState {
-    /// All parts that are not held are being tried.
+    /// The caller asks for the parts that it does not hold.
     Gathering { since: Instant },
     /// The caller has got the last step.
     Over,
@@ -266,24 +270,33 @@ impl AllOrNothing {
         self.retreats >= MOST_REFUSALS && self.retreats % TRY_EVERY != TRY_EVERY - 1
     }
 
-    /// Tries all parts that are neither held nor requested. If there are none, all parts are held.
+    /// Asks for the parts that are neither held nor requested, unless all parts are held.
     fn gather(&mut self) {
         if self.parts.iter().all(|it| *it == Standing::Granted) {
             self.end(PartStep::Acquired);
             return;
         }
-        if !matches!(self.phase, OverallState::Gathering { .. }) {
+        if !matches!(self.phase, OverallState::Gathering { .. }) || self.waits_for_others() {
             self.phase = OverallState::Gathering { since: self.now };
         }
-        let wait = match self.due() {
-            Some(due) if self.waits_for_others() => Wait::Until(due),
-            Some(_) | None => Wait::Try,
-        };
+        let until = self.due().filter(|_| self.waits_for_others());
+        let next = self.after_granted();
         for part in 0..self.parts.len() {
+            let wait = match until {
+                Some(_) if part > next => break,
+                Some(until) if part == next => Wait::Until(until),
+                Some(_) | None => Wait::Try,
+            };
             if self.standing(part) == Standing::Idle {
                 self.ask(part, wait);
             }
         }
+    }
+
+    /// The part after the last granted one.
+    fn after_granted(&self) -> usize {
+        let last = self.parts.iter().rposition(|it| *it == Standing::Granted);
+        last.map_or(0, |last| last + 1)
     }
 
     fn wait_for(&mut self, part: usize) {
@@ -296,8 +309,9 @@ impl AllOrNothing {
         self.steps.push_back(PartStep::Ask { part, wait });
     }
 
-    /// Releases all parts because this one was refused. Then waits for it, or fails.
+    /// Releases all parts because this one was refused. Then waits for it or for the first part, or fails.
     fn retreat(&mut self, part: usize, is_final: bool) {
+        let starts_over = self.retreats >= MOST_REFUSALS && part < self.after_granted();
         for other in 0..self.parts.len() {
             if self.standing(other) != Standing::Idle {
                 self.set(other, Standing::Idle);
@@ -314,7 +328,9 @@ impl AllOrNothing {
             Wait::Forever | Wait::Try => until,
         };
         self.retreats = self.retreats.saturating_add(1);
-        if until == self.now {
+        if starts_over {
+            self.wait_for(0);
+        } else if until == self.now {
             self.wait_for(part);
         } else {
             self.phase = OverallState::Pausing { part, until };

@@ -11,7 +11,7 @@ use std::time::Instant as Monotonic;
 use bytes::Bytes;
 use futures_util::future::{Either, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{AcquireError, Client, Guard, KeysError, Request, Runtime, Timer};
+use quorlock_driver::{AcquireError, Client, Guard, KeysError, Refusal, Request, Runtime, Timer};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -47,8 +47,9 @@ where
 ///
 /// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
 /// callers can't block each other, whatever the order of their keys. This repeats until the deadline, and a part may be granted
-/// and released many times. After eight refusals, the client holds the granted parts for up to a second while it waits for the
-/// others. That time doubles whenever the nodes of a part take longer to answer a single try.
+/// and released many times. After eight refusals, the client holds the granted parts while it waits for the others, in an
+/// order that all clients share, and up to a second for each. That time doubles whenever the nodes of a part take longer to answer
+/// a single try.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant.
@@ -167,6 +168,8 @@ struct PendingParts {
 }
 
 struct PendingPart {
+    /// Its place in the request.
+    place: usize,
     request: Request,
     state: PartState,
 }
@@ -195,13 +198,16 @@ impl PendingParts {
         // without random numbers, two callers may refuse each other for longer
         let _ = getrandom::fill(&mut seed);
         let seed = u64::from_ne_bytes(seed);
-        let part = |request| PendingPart {
+        let part = |(place, request)| PendingPart {
+            place,
             request,
             state: PartState::Idle,
         };
+        let mut parts: Vec<_> = parts.into_iter().enumerate().map(part).collect();
+        parts.sort_by_cached_key(|part| rank(&part.request));
         Ok(Self {
             locks: AllOrNothing::new(Instant::ORIGIN, parts.len(), wait, PATIENCE, seed),
-            parts: parts.into_iter().map(part).collect(),
+            parts,
             requested: runtime.now(),
             runtime,
             timer: None,
@@ -254,6 +260,7 @@ impl PendingParts {
         match step {
             PartStep::Acquired => {
                 let waited = self.waited();
+                self.parts.sort_by_key(|part| part.place);
                 let guards = self.parts.drain(..).filter_map(|part| match part.state {
                     PartState::Granted(guard) => Some(guard),
                     PartState::Asked(_) | PartState::Idle | PartState::Refused(_) => None,
@@ -320,6 +327,12 @@ pub(crate) async fn acquire_in_time(
 pub(crate) async fn closed(client: Client) {
     let mut nodes = client.watch_nodes();
     while nodes.changed().await.is_some() {}
+}
+
+/// Gives the parts of all callers the same order. The keys of a part are on one shard, and in a cluster they are in one slot.
+fn rank(part: &Request) -> Option<(Option<Arc<str>>, HashSlot, Bytes)> {
+    let Refusal { shard, keys, .. } = part.refusal(Duration::ZERO).ok()?;
+    Some((shard, HashSlot::of(keys.first()), keys.first().clone()))
 }
 
 const fn refused(error: &AcquireError) -> Refused {

@@ -254,3 +254,61 @@ fn two_slow_parts_are_granted_together() {
         }
     }
 }
+
+/// Whether a caller gets parts that refuse each single try, and grant each other request. `takes` returns the time of an answer
+/// for a part, a kind of request, and the present time.
+fn gets_busy_parts(parts: usize, takes: impl Fn(usize, Wait, u64) -> u64) -> bool {
+    let (mut locks, mut answers) = (locks(parts, Wait::Forever), vec![None; parts]);
+    for now in 0..120_000 {
+        for (part, answer) in answers.iter_mut().enumerate() {
+            match answer.take_if(|(due, _)| *due <= now) {
+                Some((_, Wait::Try)) => locks.handle_refused(at(now), part, Refused::ForNow),
+                Some(_) => locks.handle_granted(at(now), part),
+                None => {}
+            }
+        }
+        locks.handle_timeout(at(now));
+        for step in orders(&mut locks) {
+            match step {
+                PartStep::Acquired => return true,
+                PartStep::Ask { part, wait } => {
+                    answers[part] = Some((now + takes(part, wait, now), wait));
+                }
+                PartStep::GiveBack { part } => answers[part] = None,
+                PartStep::Failed { .. } => panic!("it has no deadline"),
+            }
+        }
+    }
+    false
+}
+
+/// The queues together take longer than the patience, and the last parts refuse first.
+#[test]
+fn many_busy_parts_are_granted_together() {
+    let takes = |part, wait, _| {
+        if wait == Wait::Try {
+            20 - part as u64
+        } else {
+            600
+        }
+    };
+    for parts in 2..10 {
+        assert!(gets_busy_parts(parts, takes), "{parts} parts");
+    }
+}
+
+/// At first, both queues are too long. Then they are short, but the nodes of one part have become slow.
+#[test]
+fn a_busy_part_and_a_slow_one_are_granted_together() {
+    for (slow, nearest) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let takes = |part, wait, now| match (now < 30_000, wait) {
+            (true, Wait::Try) => 10 + u64::from(part != nearest),
+            (false, _) if part != slow => 10,
+            _ => 1_500,
+        };
+        assert!(
+            gets_busy_parts(2, takes),
+            "{slow} is slow, {nearest} is near"
+        );
+    }
+}

@@ -13,8 +13,8 @@ use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
-use quorlock_driver::{AcquireError, Client, JobRun, JobTurn, RestartCheck};
-use quorlock_groups::Semaphore;
+use quorlock_driver::{AcquireError, Client, Fairness, JobRun, JobTurn, RestartCheck};
+use quorlock_groups::{MultiRequest, Semaphore};
 use quorlock_simulation::hosts::Hosts;
 
 const TICKS: u32 = 10;
@@ -319,6 +319,36 @@ fn a_whole_crowd_finds_the_only_free_permit() {
         world.sleep(INTERVAL).await;
         assert!(patient.iter().all(smol::Task::is_finished));
     });
+}
+
+/// Each client names the keys in another order. Fair queues refuse single tries, so all clients soon hold a key while they wait.
+#[test]
+fn a_crowd_that_wants_the_same_parts_does_not_wait_in_a_circle() {
+    let world = Hosts::new(3, 0).uneven();
+    let host = |number: usize| {
+        let client = world.builder().fairness(Fairness::QUEUE).build().unwrap();
+        let mut keys = ["a", "b", "c"];
+        keys.rotate_left(number % 3);
+        let (request, clock) = (
+            MultiRequest::new(keys.map(|it| client.lock(it))),
+            world.clone(),
+        );
+        world.spawn(async move {
+            for _ in 0..5 {
+                let guard = request.clone().acquire_within(INTERVAL).await.unwrap();
+                assert!(guard.tokens().map(|(key, _)| key).eq(&keys));
+                clock.sleep(Duration::from_millis(10)).await;
+            }
+        })
+    };
+    let hosts: Vec<_> = (0..12).map(host).collect();
+    world.run(async {
+        for host in hosts {
+            host.await;
+        }
+    });
+    println!("{:?}", world.time());
+    assert!(world.time() < Duration::from_secs(8), "{:?}", world.time());
 }
 
 /// The longest time in which no lock is granted, if six clients want each pair of three keys at the same time.
