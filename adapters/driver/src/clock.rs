@@ -20,8 +20,8 @@ const TOLERANCE: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(crate) struct CoreClock {
     monotonic_origin: Monotonic,
-    /// Also counts while the machine is suspended.
-    boot: quorlock_clock::Clock,
+    /// Also counts while the machine is suspended. `None` if the runtime's time is simulated.
+    boot: Option<quorlock_clock::Clock>,
     suspends: Mutex<Suspends>,
 }
 
@@ -29,13 +29,16 @@ impl CoreClock {
     pub(crate) fn new(runtime: &dyn Runtime) -> Self {
         Self {
             monotonic_origin: runtime.now(),
-            boot: quorlock_clock::Clock::new(),
+            boot: (!runtime.is_simulated()).then(quorlock_clock::Clock::new),
             suspends: Mutex::default(),
         }
     }
 
     pub(crate) fn now(&self, runtime: &dyn Runtime) -> Instant {
-        let boot = signed(self.boot.elapsed());
+        let Some(boot_clock) = &self.boot else {
+            return core_time(self.since_origin(runtime.now()), 0);
+        };
+        let boot = signed(boot_clock.elapsed());
         let now = self.since_origin(runtime.now());
         let mut suspends = self.suspends();
         if suspends.agree(boot - now) {
@@ -44,7 +47,7 @@ impl CoreClock {
         // Read the other clock between two readings of the runtime's clock. If this thread is interrupted in between, the
         // interval gets wider, and the interruption does not look like a suspend.
         let before = self.since_origin(runtime.now());
-        let boot = signed(self.boot.elapsed());
+        let boot = signed(boot_clock.elapsed());
         let after = self.since_origin(runtime.now());
         suspends.observe(boot - after, boot - before);
         core_time(after, suspends.total)

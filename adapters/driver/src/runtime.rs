@@ -47,6 +47,12 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     fn now(&self) -> Instant {
         Instant::now()
     }
+
+    /// Whether [`now`](Self::now) and the nodes run on simulated time. Otherwise, if `now` falls behind the machine's clock, the
+    /// client concludes that the machine was suspended, and counts that time against its leases.
+    fn is_simulated(&self) -> bool {
+        false
+    }
 }
 
 /// A future that is ready once its time has come, and that can be reset.

@@ -463,6 +463,10 @@ impl Runtime for Hosts {
         assert!(readings != BUSY, "a busy loop at {now:?}");
         self.0.origin + now
     }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Debug for Hosts {

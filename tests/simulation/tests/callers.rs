@@ -162,8 +162,8 @@ impl Run {
     async fn extend(&self, guard: &Guard, ttl: Duration) {
         let (began, limit) = (self.world.now(), self.quick(MAX_TTL));
         if let Some(Ok(until)) = self.call("extend", limit, guard.extend(ttl)).await {
-            // a slow test looks like a suspend of the machine, which moves `until` back
-            assert!(began + ttl < until + MAX_TTL / 2, "not extended");
+            let drift = ttl / 100 + Duration::from_millis(3);
+            assert!(began + ttl < until + drift, "not extended");
         }
     }
 

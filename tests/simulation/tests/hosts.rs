@@ -512,3 +512,16 @@ fn the_holder_of_a_key_that_is_deleted_node_by_node_is_told_first() {
         |seed| (0..20).all(|it| is_told_of_a_deleted_key(seed * 20 + it))
     ));
 }
+
+/// Otherwise the tests of this file would depend on the load of the machine.
+#[test]
+fn real_time_does_not_pass_in_a_simulated_world() {
+    let world = Hosts::new(3, 0);
+    let client = world.builder().build().unwrap();
+    let lease = Duration::from_millis(100);
+    world.run(async move {
+        let guard = client.lock("key").ttl(lease).acquire().await.unwrap();
+        std::thread::sleep(lease * 2);
+        assert!(guard.is_held());
+    });
+}
