@@ -26,6 +26,15 @@ fn always(holds: impl Fn(u64) -> bool) -> bool {
     (0..worlds).all(holds)
 }
 
+/// The result of a future, if it is ready within this time.
+async fn within<T>(world: &Hosts, span: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let too_late = async {
+        world.sleep(span).await;
+        None
+    };
+    smol::future::or(async { Some(future.await) }, too_late).await
+}
+
 /// Pauses nodes, or restarts them without their keys, again and again while these programs run.
 fn run_in_trouble<P: Future<Output = ()> + Send + 'static>(
     world: &Hosts,
@@ -126,12 +135,7 @@ fn second_host(
     world.clone().run(async move {
         world.sleep(Duration::from_secs(1)).await;
         let mut run = pin!(second.acquire_within(patience));
-        let interrupted = async {
-            world.sleep(awake).await;
-            None
-        };
-        let early = smol::future::or(async { Some(run.as_mut().await) }, interrupted);
-        assert!(early.await.is_none());
+        assert!(within(&world, awake, &mut run).await.is_none());
         world.sleep(asleep).await;
         run.await
     })
@@ -160,12 +164,7 @@ fn runs_after_a_split_vote(seed: u64) -> usize {
         world.spawn(async move {
             clock.sleep(Duration::from_secs(1)).await;
             let mut waiting = pin!(job.acquire_within(INTERVAL));
-            let interrupted = async {
-                clock.sleep(Duration::from_millis(500)).await;
-                None
-            };
-            let early = smol::future::or(async { Some(waiting.as_mut().await) }, interrupted);
-            let Some(turn) = early.await else {
+            let Some(turn) = within(&clock, Duration::from_millis(500), &mut waiting).await else {
                 clock.sleep(INTERVAL * 3 / 5).await;
                 return matches!(waiting.await, Ok(JobTurn::Mine(_)));
             };
@@ -494,15 +493,8 @@ fn is_told_of_a_deleted_key(seed: u64) -> bool {
             world.sleep(world.random(lease / 3)).await;
         }
         // if the holder has repaired the nodes in time, it keeps the lock
-        let is_told = async {
-            let _next = waiter.await.unwrap();
-            !guard.is_held()
-        };
-        let no_grant = async {
-            world.sleep(lease * 2).await;
-            guard.is_held()
-        };
-        smol::future::or(is_told, no_grant).await
+        let next = within(&world, lease * 2, waiter).await.transpose().unwrap();
+        next.is_some() != guard.is_held()
     })
 }
 
