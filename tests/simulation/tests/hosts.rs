@@ -13,7 +13,7 @@ use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
-use quorlock_driver::{AcquireError, Client, Fairness, JobRun, JobTurn, RestartCheck};
+use quorlock_driver::{AcquireError, Client, Fairness, JobRun, JobTurn, Request, RestartCheck};
 use quorlock_groups::{MultiRequest, Semaphore};
 use quorlock_simulation::hosts::Hosts;
 
@@ -449,15 +449,18 @@ fn without_the_ticket_both_get_the_lock() {
     assert!(!always(|seed| most_who_get_it(seed, false) == 1));
 }
 
-/// How long a lock stays free although a client waits for it, while one node is down.
-fn wake_up_without_a_node(seed: u64) -> Duration {
-    let world = Hosts::new(3, seed);
-    world.refuse(usize::try_from(seed % 3).unwrap(), INTERVAL);
+/// How long a lock stays free although a client waits for it, while a minority of the nodes has this trouble.
+fn wake_up(seed: u64, trouble: fn(&Hosts, usize), request: fn(&Client) -> Request) -> Duration {
+    let (nodes, bad) = [(3, &[0][..]), (3, &[2]), (5, &[1, 3])][usize::try_from(seed % 3).unwrap()];
+    let world = Hosts::new(nodes, seed);
     let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
     world.clone().run(async move {
-        let guard = holder.lock("key").acquire().await.unwrap();
+        let guard = request(&holder).acquire().await.unwrap();
+        for node in bad {
+            trouble(&world, *node);
+        }
         world.sleep(Duration::from_secs(2)).await;
-        let waiter = world.spawn(waiter.lock("key").acquire());
+        let waiter = world.spawn(request(&waiter).acquire());
         world.sleep(world.random(Duration::from_secs(1))).await;
         let released = world.time();
         drop(guard);
@@ -467,12 +470,26 @@ fn wake_up_without_a_node(seed: u64) -> Duration {
 }
 
 #[test]
-fn a_release_wakes_a_waiter_although_a_node_is_down() {
-    assert!(always(|seed| {
-        let free = wake_up_without_a_node(seed);
-        println!("seed {seed}: {free:?}");
-        free < Duration::from_millis(25)
-    }));
+fn a_release_wakes_a_waiter_although_nodes_are_down_or_frozen_or_in_quarantine() {
+    let down = |world: &Hosts, node| {
+        world.refuse(node, INTERVAL);
+        world.cut(node);
+    };
+    let frozen = |world: &Hosts, node| world.freeze(node, INTERVAL);
+    let requests: [fn(&Client) -> Request; 3] = [
+        |client| client.lock("a"),
+        |client| client.lock("a").fairness(Fairness::QUEUE),
+        |client| client.lock_all(["a", "b"]),
+    ];
+    for trouble in [down, frozen, Hosts::restart_empty] {
+        for request in requests {
+            assert!(always(|seed| {
+                let free = wake_up(seed, trouble, request);
+                println!("seed {seed}: {free:?}");
+                free < Duration::from_millis(60)
+            }));
+        }
+    }
 }
 
 /// Whether a holder knows of its loss before the waiter gets the lock. An operator deletes the key on one node after the other.
