@@ -129,6 +129,11 @@ impl RetryPlan {
             no_room: false,
         }
     }
+
+    /// Whether the lock waits for a latch; see [`Acquisition::sleep`].
+    fn is_asleep(&self) -> bool {
+        self.at == Instant::NEVER && !self.no_room
+    }
 }
 
 impl Acquisition {
@@ -187,7 +192,7 @@ impl Acquisition {
         match &self.state {
             State::Acquiring(_) => self.on_round_timeout(cx, is_late),
             // a sleeper waits for another lock, so its own last round is out of date
-            State::BackingOff(plan) if plan.at == Instant::NEVER => Next::FailQueued(None),
+            State::BackingOff(plan) if plan.is_asleep() => Next::FailQueued(None),
             State::BackingOff(_) if is_late => self.fail_between_rounds(cx, None),
             State::BackingOff(plan) if plan.no_room => {
                 Next::FailQueued(Some(AcquireFailure::Unreachable))
