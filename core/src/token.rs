@@ -12,6 +12,8 @@
 
 use core::fmt;
 
+use crate::time::Ttl;
+
 /// A number that rises each time a key is locked. Send it with each write to the resource that the lock protects. The resource
 /// must refuse a write whose token is below the highest one that it has seen.
 ///
@@ -71,6 +73,12 @@ impl Fencing {
             Self::On => Some(FencingToken::new(above_seen.max(by_clock))),
         }
     }
+}
+
+/// How far a token may be ahead of the clock and the counter of a node, in µs: a quarter of the longest lease. So a wrong clock
+/// can't push tokens years ahead. A node that has lost its counters is in quarantine for longer than that.
+pub(crate) fn longest_lead(max_ttl: Ttl) -> u64 {
+    u64::from(max_ttl.as_millis()) * 1_000 / 4
 }
 
 #[cfg(test)]

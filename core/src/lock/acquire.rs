@@ -37,7 +37,7 @@ use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::Instant;
-use crate::token::FencingToken;
+use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
@@ -353,8 +353,8 @@ impl Acquisition {
         if self.history().tokens_too_low == 0 {
             return Duration::ZERO;
         }
-        // a node refuses a lead of a quarter of the longest lease
-        let most = SLOW_NODE.min(cx.config.max_ttl.as_duration() / 8);
+        // only half of what nodes accept, because their clocks differ
+        let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
         cx.now.duration_since(contest.began).min(most)
     }
 

@@ -21,7 +21,7 @@ use server_info::{RunId, ServerInfo};
 use crate::config::Config;
 use crate::event::Warning;
 use crate::time::Instant;
-use crate::token::FencingToken;
+use crate::token::{FencingToken, longest_lead};
 use crate::util::timers::Timers;
 use crate::wire::command::NodeOptions;
 use crate::wire::reply::CommandError;
@@ -308,7 +308,7 @@ impl Nodes {
             let entry = self.entries.get(NodeId::index(node));
             entry.is_some_and(|entry| {
                 let clock = entry.clock.as_ref().map(|clock| clock.at_least(now));
-                clock.is_some_and(|us| token.get() <= us + entry.options.longest_lead())
+                clock.is_some_and(|us| token.get() <= us + longest_lead(entry.options.max_ttl))
             })
         };
         let nodes = nodes.intersection(self.plain).iter();

@@ -14,7 +14,7 @@ use crate::nodes::quarantine::ARMED_KEY;
 use crate::nodes::server_info::RunId;
 use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
-use crate::token::FencingToken;
+use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
 
 /// Asks a server for its time.
@@ -358,7 +358,7 @@ impl Command {
             Some(token) => encode::bulk_integer(out, integer_of(token.get())),
             None => encode::bulk(out, b""),
         }
-        encode::bulk_integer(out, integer_of(node.longest_lead()));
+        encode::bulk_integer(out, integer_of(longest_lead(node.max_ttl)));
         for key in self.keys.iter() {
             encode::bulk(out, &counter(key));
         }
@@ -405,12 +405,6 @@ impl NodeOptions {
         let mut room = [0; 20];
         let millis = decimal(u64::from(self.max_ttl.as_millis()), &mut room);
         encode::bulk_of(out, &[b"A:", incarnation.as_bytes(), b":", millis]);
-    }
-
-    /// How far a token may be ahead of the clock and the counter of a node, in µs: a quarter of the longest lease. So a wrong
-    /// clock can't push tokens years ahead. A node that has lost its counters is in quarantine for longer than that.
-    pub(crate) fn longest_lead(&self) -> u64 {
-        u64::from(self.max_ttl.as_millis()) * 1_000 / 4
     }
 }
 
