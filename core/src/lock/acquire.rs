@@ -632,12 +632,13 @@ impl Acquisition {
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.contest.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
-        let is_patient = round.contest.rivals.is_empty()
-            && round.freed.is_empty()
-            && cx.now < round.started + SLOW_NODE;
+        let is_early = cx.now < round.started + SLOW_NODE;
+        let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
         let late = match &self.history {
             // only the nodes with the detached lock can grant an adoption
             _ if is_patient && self.request.adopts.is_some() => NodeSet::EMPTY,
+            // if we gave up deleted keys, other waiters would take that for a release by their owner
+            Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
             Some(history) if is_patient => cx.nodes.late_at(cx.now).difference(history.slow),
             Some(_) | None => cx.nodes.late_at(cx.now),
         };

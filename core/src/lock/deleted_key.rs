@@ -61,6 +61,11 @@ impl FormerOwner {
         }
     }
 
+    /// Whether a key was found deleted, and its owner may not have noticed that yet.
+    pub(crate) fn is_unaware(&self, now: Instant) -> bool {
+        !self.deleted_on.is_empty() && self.notices_by > now
+    }
+
     /// How much longer the waiter must wait for the owner, although this round has won. `None` if it need not wait, as when a
     /// quorum of the granting nodes had no deleted key. Each further answer may complete that quorum.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {

@@ -801,6 +801,37 @@ fn waits_for_the_former_holder(request: AcquireRequest) {
     );
 }
 
+/// Other waiters would take a release of the deleted keys for one by the holder, and would get the lock at once.
+#[test]
+fn a_waiter_that_finds_a_deleted_key_waits_for_a_late_node() {
+    // just after a renewal, the holder looks like a rival
+    for (left, is_frozen) in [(TTL * 8 / 10, false), (TTL, false), (TTL * 8 / 10, true)] {
+        let mut world = waiting_for_a_renewed_lease();
+        assert!(asks_by(&mut world, TTL));
+        let command = world.last.clone().unwrap();
+        let asked = world.now;
+        let pass = |world: &mut World, span| {
+            world.now = asked + millis(span);
+            world.set.handle_timeout(world.now);
+        };
+        world.answer(0, &command, held(left));
+        pass(&mut world, 20);
+        world.answer(1, &command, Said::Done);
+        world.no_command();
+        if !is_frozen {
+            world.answer(2, &command, Said::Done);
+        }
+        pass(&mut world, 400);
+        // a round that has won keeps its votes by a handover
+        world.command(if is_frozen {
+            Operation::Release
+        } else {
+            Operation::HandOver
+        });
+        world.no_event();
+    }
+}
+
 /// No client renews the mark of a finished job. If an operator deletes it, the waiter gets the lock within 5 s.
 #[test]
 fn a_waiter_gets_the_lock_after_a_job_mark_is_deleted() {
