@@ -343,8 +343,14 @@ impl Lease {
         }
     }
 
-    /// The release of the lock. `report_by` is the time until which the caller waits for the verdict, if it does.
-    pub(crate) fn release(&mut self, cx: &Context, report_by: Option<Instant>) -> PendingRelease {
+    /// The release of the lock. `report_by` is the time until which the caller waits for the verdict, if it does. With
+    /// `done_until`, the release leaves the mark of a finished job.
+    pub(crate) fn release(
+        &mut self,
+        cx: &Context,
+        report_by: Option<Instant>,
+        done_until: Option<Instant>,
+    ) -> PendingRelease {
         let ends = (self.keys_end, self.window);
         let mut release = PendingRelease::new(
             self.keys.clone(),
@@ -360,9 +366,12 @@ impl Lease {
             had_lost: !self.is_held,
             report_by,
         });
-        if let Some(mut places) = self.upkeep.places {
-            // this release also takes the waiter out of its queues
-            release.queue = Some(places.queue);
+        release.queue = self.upkeep.places.map(|places| places.queue);
+        if let Some(until) = done_until {
+            // nodes that have not granted the lock need the mark as well, because others may lose it
+            release.mark_done(cx.now, cx.group(&self.keys, self.may_hold).voters, until);
+        } else if let Some(mut places) = self.upkeep.places {
+            // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);
             self.upkeep.places = Some(places);
         }

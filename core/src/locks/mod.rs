@@ -597,16 +597,15 @@ impl Locks {
         let ended = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => (acquisition.cancel(&self.cx), false),
             Lock::Held(lease) | Lock::Lost(lease) => {
-                (Some(lease.release(&self.cx, report_by)), true)
+                (Some(lease.release(&self.cx, report_by, done_until)), true)
             }
         });
         let queue = self.forget(id);
-        if let Some((Some(mut release), was_granted)) = ended {
-            if let Some(until) = done_until {
-                // nodes that have not granted the lock need the mark as well, because others may lose it
-                let voters = self.cx.group(&release.keys, release.asked).voters;
-                release.mark_done(self.cx.now, voters, until);
-            } else if was_granted && let Some(queue) = queue {
+        if let Some((Some(release), was_granted)) = ended {
+            if was_granted
+                && done_until.is_none()
+                && let Some(queue) = queue
+            {
                 return self.hand_over(queue, release);
             }
             self.cx.start_release(release);

@@ -534,3 +534,24 @@ fn real_time_does_not_pass_in_a_simulated_world() {
         assert!(guard.is_held());
     });
 }
+
+#[test]
+fn a_finished_job_leaves_its_place_in_a_fair_queue() {
+    let world = Hosts::new(3, 0);
+    let [first, second, third] = [(); 3].map(|()| {
+        let client = world.builder().fairness(Fairness::QUEUE).build().unwrap();
+        client.lock("job")
+    });
+    let mark = Duration::from_millis(50);
+    world.clone().run(async move {
+        let guard = first.acquire().await.unwrap();
+        let second = world.spawn(second.acquire());
+        world.sleep(mark).await;
+        let third = world.spawn(third.acquire());
+        world.sleep(mark).await;
+        drop(guard);
+        second.await.unwrap().finish(mark).await;
+        let next = within(&world, mark * 2, third).await;
+        assert!(next.is_some_and(|it| it.is_ok()));
+    });
+}
