@@ -260,9 +260,8 @@ impl Hosts {
         let now = state.server_time();
         let node = &mut state.nodes[node].node;
         let id = node.connect().expect("room for a connection");
-        let mut input = format!("*2\r\n$3\r\nDEL\r\n${}\r\n{key}\r\n", key.len())
-            .as_str()
-            .into();
+        let mut input = BytesMut::new();
+        quorlock_resp::encode::command(&mut input, &[b"DEL", key.as_bytes()]);
         node.handle_input(now, id, &mut input, &mut BytesMut::new());
         node.disconnect(id);
     }
