@@ -506,6 +506,25 @@ fn no_wake_up_is_lost_in_any_order_of_messages() {
     assert!(cases > 20_000, "{cases} cases");
 }
 
+/// The holder releases the key after the refusals and before the subscription, so no message comes.
+#[test]
+fn a_late_refusal_from_before_a_subscription_does_not_delay_the_next_round() {
+    let mut world = world(3);
+    world.acquire(Wait::Forever);
+    let lost = world.command(Operation::Acquire);
+    world.answer(0, &lost, held(LEFT));
+    world.answer(1, &lost, failed("BUSY a script is running"));
+    world.command(Operation::Release);
+    // another lock of the client subscribes to the key
+    world.acquire_all(&["key", "other"], Wait::Forever);
+    let other = world.command(Operation::Acquire);
+    world.answer(0, &other, held(LEFT));
+    world.answer(1, &other, held(LEFT));
+    while world.next_command().is_some() {}
+    world.answer(2, &lost, held(LEFT));
+    assert!(asks_by(&mut world, 0));
+}
+
 // --- The queue inside one client ---
 
 /// Grants the lock to the first waiter.
