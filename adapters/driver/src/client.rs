@@ -1,5 +1,6 @@
 //! The handle of a client.
 
+use core::hash::{Hash, Hasher};
 use core::time::Duration;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -257,6 +258,12 @@ impl PartialEq for Client {
 }
 
 impl Eq for Client {}
+
+impl Hash for Client {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        Arc::as_ptr(&self.handle.state).hash(hasher);
+    }
+}
 
 /// A copy of a key. A key of up to 72 bytes shares one allocation with its reference count.
 fn owned(key: impl AsRef<[u8]>) -> Bytes {

@@ -41,7 +41,7 @@ const STEP: Duration = Duration::from_millis(500);
 /// traffic would overload the clients when permits change hands quickly.
 const MOST: usize = 8;
 
-/// The most callers of a semaphore and its clones that try other permits, or wait for more than one.
+/// The most callers of one client that try other permits of a semaphore, or wait for more than one.
 ///
 /// Without a limit, the tries of a few thousand callers would keep the nodes so busy that permits hardly change hands.
 const SEARCHERS: usize = 16;
@@ -60,9 +60,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// first and in up to eight after a while, and tries the other permits in between. So no caller waits for much longer than the
 /// others, but there is no strict order between permits.
 ///
-/// If your program needs permits often, keep the semaphore or a clone of it. Then its tasks wait for different permits, and only
-/// the 16 that have waited longest try other ones. If thousands of tasks each have a semaphore of their own, their tries overload
-/// the nodes.
+/// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
+/// `Semaphore`.
 ///
 /// ```no_run
 /// # async fn render(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
@@ -79,7 +78,7 @@ pub struct Semaphore {
     /// Determines the first permit that a caller tries. Each caller adds one, so that the next one starts with another permit.
     origin: Arc<AtomicUsize>,
     /// The callers that wait. Those at the front search for a free permit.
-    queue: Arc<CallerQueue>,
+    queue: CallerQueue,
 }
 
 impl Semaphore {
@@ -94,9 +93,11 @@ impl Semaphore {
     /// shards.
     pub fn over(permits: impl IntoIterator<Item = Request>) -> Self {
         let in_order = |permit: Request| permit.fairness(ORDER);
+        let permits: Vec<_> = permits.into_iter().map(in_order).collect();
+        let names = permits.iter().map(|it| (it.client(), it.keys().ok()));
         Self {
-            permits: permits.into_iter().map(in_order).collect(),
-            queue: Arc::new(CallerQueue::new(SEARCHERS)),
+            queue: CallerQueue::named(names.collect::<Vec<_>>(), SEARCHERS),
+            permits,
             origin: Arc::new(AtomicUsize::new(
                 getrandom::u32().unwrap_or_default() as usize
             )),

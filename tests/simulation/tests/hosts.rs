@@ -279,24 +279,50 @@ fn crowd(world: &Hosts, permits: &Semaphore, size: usize) -> Vec<smol::Task<()>>
     (0..size).map(task).collect()
 }
 
+/// Each task makes its own `Semaphore`, as the handler of a web request would.
 #[test]
 fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
     let tries = |size| {
         let world = Hosts::new(1, 0);
         let client = world.builder().build().unwrap();
-        let permits = Semaphore::new(&client, "gpu", 10);
         world.clone().run(async move {
+            let permits = || Semaphore::new(&client, "gpu", 10);
             let mut held = Vec::new();
             for _ in 0..10 {
-                held.push(permits.acquire().await.unwrap());
+                held.push(permits().acquire().await.unwrap());
             }
-            let _crowd = crowd(&world, &permits, size);
+            let _crowd: Vec<_> = (0..size).map(|_| crowd(&world, &permits(), 1)).collect();
             world.sleep(Duration::from_secs(3)).await;
             client.metrics().contended
         })
     };
     let (small, large) = (tries(30), tries(300));
     assert!(large < 2 * small, "{small} and {large} tries");
+}
+
+/// The crowd waits for permits that stay held. The other callers must still search for their free permit.
+#[test]
+fn a_crowd_does_not_hold_up_callers_of_other_clients_or_other_permits() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let other_client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let full = Semaphore::new(&client, "gpu", 2);
+        let _held = [full.acquire().await.unwrap(), full.acquire().await.unwrap()];
+        let _crowd = crowd(&world, &full, 30);
+        world.sleep(Duration::from_secs(1)).await;
+        let other_permits = Semaphore::over(["gpu#0", "spare"].map(|key| client.lock(key)));
+        let callers = crowd(&world, &other_permits, 2);
+        world.sleep(Duration::from_secs(1)).await;
+        assert!(callers.iter().all(smol::Task::is_finished));
+
+        let _caller = crowd(&world, &Semaphore::new(&other_client, "gpu", 2), 1);
+        world.sleep(Duration::from_secs(1)).await;
+        assert!(
+            other_client.metrics().contended > 0,
+            "it tries the other permit"
+        );
+    });
 }
 
 /// Most callers wait for a permit that stays held, and some of those that search give up.
