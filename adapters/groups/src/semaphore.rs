@@ -194,7 +194,7 @@ async fn wait_for(permit: Request, left: impl Fn() -> Duration) -> Result<Guard,
     loop {
         match acquire_in_time(permit.clone(), left()).await {
             Err(error) if !error.is_final() && !left().is_zero() => {
-                _ = sleep_on(&permit, PAUSE).await;
+                _ = sleep_on(&permit, PAUSE.min(left())).await;
             }
             decided => return decided,
         }

@@ -325,6 +325,22 @@ fn a_crowd_does_not_hold_up_callers_of_other_clients_or_other_permits() {
     });
 }
 
+/// The task is busy with other work, so its first permit expires before it notices the grant.
+#[test]
+fn a_semaphore_does_not_pause_beyond_its_deadline() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let permit = client.lock("gpu#0").auto_extend(false);
+        let permits = Semaphore::over([permit.ttl(Duration::from_secs(1))]);
+        let mut acquiring = pin!(permits.acquire_within(Duration::from_millis(2_010)));
+        assert!(smol::future::poll_once(&mut acquiring).await.is_none());
+        world.sleep(Duration::from_secs(2)).await;
+        let ended = within(&world, Duration::from_millis(20), acquiring).await;
+        assert!(ended.is_some());
+    });
+}
+
 /// Most callers wait for a permit that stays held, and some of those that search give up.
 #[test]
 fn a_whole_crowd_finds_the_only_free_permit() {
