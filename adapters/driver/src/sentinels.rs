@@ -3,7 +3,7 @@
 //! The client asks all sentinels at the same time, and keeps listening to all of them. A single one may be frozen, or may have
 //! missed a failover.
 
-use core::cmp::Reverse;
+use core::cmp::{Ordering, Reverse};
 use core::fmt;
 use core::future::{pending, poll_fn};
 use core::task::{Context, Poll, ready};
@@ -22,13 +22,18 @@ use crate::address::{Address, connect};
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 
-/// How long a sentinel may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a sentinel may take to answer, including the lookup of its name and the TLS handshake. By default, the whole
+/// connection to the primary may take a second more.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// When fewer than half of the sentinels have named a primary, the client waits this long for the others.
+const LONG_GRACE: Duration = Duration::from_secs(1);
 
 /// When half of the sentinels have named a primary, the client waits this long for the others.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// When a majority has named the same primary, the client waits only this long. A failover that an operator has ordered may be known to a single sentinel at first.
+/// When a majority has named the same primary, the client waits only this long. A failover that an operator has ordered may be
+/// known to a single sentinel at first.
 const SHORT_GRACE: Duration = Duration::from_millis(50);
 
 /// A sentinel that has failed is asked again after this time.
@@ -173,10 +178,8 @@ impl Sentinels {
                     return Poll::Ready(());
                 }
                 let named: Vec<&NamedPrimary> = said.values().flatten().collect();
-                if 2 * named.len() >= count {
-                    let agree =
-                        2 * named.len() > count && named.iter().all(|it| named.first() == Some(it));
-                    let end = runtime.now() + if agree { SHORT_GRACE } else { GRACE };
+                if let Some(grace) = grace(&named, count) {
+                    let end = runtime.now() + grace;
                     deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
                 }
             }
@@ -185,6 +188,16 @@ impl Sentinels {
         .await;
         said
     }
+}
+
+/// How long the client waits for the other sentinels after these answers. `None` if no sentinel has named a primary.
+fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
+    let first = named.first()?;
+    Some(match (2 * named.len()).cmp(&sentinels) {
+        Ordering::Greater if named.iter().all(|it| it == first) => SHORT_GRACE,
+        Ordering::Greater | Ordering::Equal => GRACE,
+        Ordering::Less => LONG_GRACE,
+    })
 }
 
 impl PrimaryWatch {

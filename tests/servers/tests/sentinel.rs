@@ -10,10 +10,9 @@ use std::time::Instant;
 
 use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
 use quorlock_tests::connection::{Connection, keys};
-use quorlock_tests::on_each_make;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Options, Sentinels, Server};
-use quorlock_tests::turn;
+use quorlock_tests::{on_each_make, ports, turn};
 
 on_each_make!(
     a_client_follows_when_the_primary_dies,
@@ -159,6 +158,32 @@ fn a_client_remembers_the_highest_epoch() {
 #[test]
 fn a_new_client_waits_for_half_of_the_sentinels() {
     with_far_sentinels(2, |client, new| smol::block_on(lock_on(&client, new)));
+}
+
+/// A slow name server, or a TLS handshake with another continent, can take as long. The other sentinel is down.
+#[test]
+fn a_sentinel_may_need_more_than_a_second_to_answer() {
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let sentinel = sentinel_of(&primary, 1, &plain);
+    let far = Proxy::start(sentinel.address());
+    far.switch_both(Link::Delay(Duration::from_millis(700)));
+    let (far, down) = (far.address(), ports::free());
+    let url = format!("redis+sentinel://{far}/orders?sentinel=127.0.0.1:{down}");
+    smol::block_on(lock_on(&client_of(&url), &primary));
+}
+
+/// One sentinel of three is not enough to end the wait early.
+#[test]
+fn a_client_waits_a_second_for_frozen_sentinels() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let [sentinel, frozen] = [(); 2].map(|()| sentinel_of(&primary, 1, &plain));
+    frozen.pause();
+    let (first, frozen) = (sentinel.address(), frozen.address());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={frozen}&sentinel={frozen}");
+    smol::block_on(client_of(&url).ready(Duration::from_secs(3))).unwrap();
 }
 
 #[test]
