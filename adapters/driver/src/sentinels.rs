@@ -269,13 +269,24 @@ impl SentinelListener {
             input: BytesMut::new(),
         };
         let answer = poll_fn(|cx| connection.poll_said(cx)).await;
-        let primary = answer.map_err(|error| match connection.sentinel.refusal() {
-            // an error without a text comes from the socket
-            Some(refusal) if error.get_ref().is_none() => io::Error::other(refusal.to_string()),
-            Some(_) | None => error,
-        })?;
+        let primary = answer.map_err(|error| self.explain(&connection.sentinel, error))?;
         self.connection = Some((connection, primary.endpoint.clone()));
         Ok(primary)
+    }
+
+    /// If the sentinel has hung up before it named a primary, returns the likely reason instead of the error of the socket.
+    fn explain(&self, sentinel: &Sentinel, error: io::Error) -> io::Error {
+        // an error without a text comes from the socket
+        if error.get_ref().is_some() {
+            return error;
+        }
+        match (sentinel.refusal(), &self.address) {
+            (Some(refusal), _) => io::Error::other(refusal.to_string()),
+            (None, Address::Tcp { tls: None, .. }) => io::Error::other(format!(
+                "it hung up ({error}). Ports with TLS do so: write rediss+sentinel:// in the URL"
+            )),
+            (None, _) => error,
+        }
     }
 }
 

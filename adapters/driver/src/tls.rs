@@ -161,7 +161,8 @@ impl Tls {
         match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(stream) => Ok(Box::new(Encrypted(stream))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
-                "the server does not answer in TLS: use redis:// for a port without TLS",
+                "the server does not answer in TLS: use redis:// or redis+sentinel:// for a port \
+                 without TLS",
             )),
             Err(error) => Err(explained(error)),
         }
@@ -224,7 +225,9 @@ fn explained(error: io::Error) -> io::Error {
             "its certificate is for another name: use that name in the URL, or set it as the \
              server name"
         }
-        Error::InvalidMessage(_) => "this port does not speak TLS: use redis:// for it",
+        Error::InvalidMessage(_) => {
+            "this port does not speak TLS: use redis:// or redis+sentinel:// for it"
+        }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it needs a client certificate: give one with its key"
         }

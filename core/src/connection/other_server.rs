@@ -16,7 +16,7 @@ pub enum OtherServer {
     /// Redis Sentinel. It knows where a primary is, and grants no locks itself.
     #[error(
         "Redis Sentinel answers there: write redis+sentinel://HOST:PORT/NAME for the primary \
-         that it calls NAME"
+         that it calls NAME, or rediss+sentinel:// with TLS"
     )]
     Sentinel,
     /// An SSH server.

@@ -339,12 +339,28 @@ fn a_primary_is_found_through_sentinels_over_tls() {
     let options = certificates.secure(options.into_sentinel(), sentinel_port);
     let monitor = format!("sentinel monitor orders 127.0.0.1 {primary_port} 1");
     let options = options.with_binary(Make::Redis7.program().unwrap());
-    let _sentinel = Server::start_young(&options.with_line(monitor));
+    let sentinel = Server::start_young(&options.with_line(monitor));
     let url = format!("rediss+sentinel://127.0.0.1:{sentinel_port}/orders");
     let client = build(quorlock_tokio::builder(), &url, settings(&certificates));
     block_on(async {
         let guard = client.lock("k").acquire_within(SOON).await.unwrap();
         assert_eq!(guard.release().await.verdict, Verdict::Verified);
+    });
+    let without_tls = url.replace("rediss", "redis");
+    let as_node = format!("rediss://127.0.0.1:{sentinel_port}");
+    let plain_port = format!("rediss+sentinel://{}/orders", sentinel.address());
+    thread::scope(|scope| {
+        for (wrong, advice) in [
+            (without_tls, "rediss+sentinel://"),
+            (as_node, "rediss+sentinel://"),
+            (plain_port, "redis+sentinel://"),
+        ] {
+            let tls = settings(&certificates);
+            scope.spawn(move || {
+                let said = complaint(&wrong, tls);
+                assert!(said.contains(advice), "{said}");
+            });
+        }
     });
 }
 
