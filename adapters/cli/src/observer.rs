@@ -11,14 +11,14 @@ use quorlock_tokio::{
     Address, Client, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem, Target, Timing,
 };
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
 use crate::client::{builder, start};
 use crate::connection::AdminConnection;
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, PasswordFile};
-use crate::report::{KeyNames, Millis, span};
+use crate::report::{KeyNames, Millis, complain, span};
 
 /// How many digits of an owner tell one client from another.
 const ID: usize = 8;
@@ -118,6 +118,7 @@ impl Observer {
             replication.timeout = replication.timeout.min(patience / 2);
             builder = builder.replicas(replication);
         }
+        let began = Instant::now();
         let client = start(builder)?;
         let mut watch = client.watch_nodes();
         let all_known = async {
@@ -131,6 +132,10 @@ impl Observer {
         };
         // if this takes too long, the command shows what the client knows
         let _ = timeout(args.wait.saturating_sub(patience), all_known).await;
+        let voting = client.nodes().into_iter().filter(|it| it.problem.is_none());
+        if began.elapsed() >= timing.connect_timeout && voting.count() < client.votes_needed() {
+            complain("some nodes have not answered: if they are far away, give a longer --wait");
+        }
         Ok(Self {
             client,
             urls: group.nodes(&args.nodes)?,

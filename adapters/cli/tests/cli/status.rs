@@ -45,6 +45,7 @@ fn it_needs_no_quorum_and_ends_in_time() {
     let told = status(&fleet.urls(), &["--wait", "1s", "--json", "key"]);
     assert_eq!(told.code(), 69, "{}", told.stdout);
     assert!(told.took < Duration::from_secs(5), "{:?}", told.took);
+    assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
     let answers = told.answers();
     let states: Vec<_> = all("node", &answers)
         .iter()
