@@ -78,8 +78,8 @@ impl Client {
     /// acquire the lock.
     ///
     /// This asks all connected nodes that vote on the key, also those in quarantine. In the first 500 ms of a client, it waits
-    /// for the connections that it needs; [`ready`](Self::ready) can wait longer. A node that does not answer can delay this by 5 s
-    /// ([`Timing::round_timeout`](quorlock_core::Timing::round_timeout)).
+    /// for the connections that it needs; [`ready`](Self::ready) can wait longer. It waits as long for a new primary of a
+    /// cluster. A node that does not answer can delay this by 5 s ([`Timing::round_timeout`](quorlock_core::Timing::round_timeout)).
     ///
     /// ```no_run
     /// # async fn example(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::RequestError> {
@@ -103,7 +103,10 @@ impl Client {
         let mut found = state.inspect(key.clone())?.wait(Clone::clone).await?;
         let not_connected = Err(CommandError::NotSent(Problem::Connecting));
         let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
-        if was_early && found.holder() == Holder::Unknown && nodes::first_connections(state).await {
+        if found.holder() == Holder::Unknown
+            && (was_early && nodes::first_connections(state).await
+                || nodes::new_primary(state, &key, &found).await)
+        {
             found = state.inspect(key)?.wait(Clone::clone).await?;
         }
         Ok(LockStatus {

@@ -7,7 +7,8 @@ use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
 
-use quorlock_core::{Instant, NodeId, NodeSet, Problem, event::Warning};
+use quorlock_core::event::{Inspected, Warning};
+use quorlock_core::{CommandError, Instant, NodeId, NodeSet, Problem};
 
 use crate::runtime::{Alarm, within};
 use crate::shared::{AllNames, ClientState, Shared};
@@ -199,6 +200,32 @@ pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
     let connected = async { while is_connecting() && watch.changed().await.is_some() {} };
     let _in_time = within(&*state.runtime, left, connected).await;
     true
+}
+
+/// Waits up to half a second for the connection to a primary of a cluster that the client has only just heard of. Returns whether
+/// there is such a primary for this key, so that the answer `found` is out of date.
+pub(crate) async fn new_primary(state: &Arc<ClientState>, key: &[u8], found: &Inspected) -> bool {
+    const PATIENCE: Duration = Duration::from_millis(500);
+    let voters = state.lock().core.voters(key);
+    let Some(mut new) = voters.filter(|_| state.is_cluster) else {
+        return false;
+    };
+    for (node, answer) in &found.nodes {
+        if *answer == Err(CommandError::NotSent(Problem::Connecting)) {
+            new.insert(*node);
+        } else {
+            new.remove(*node);
+        }
+    }
+    let is_connecting = || {
+        let shared = state.lock();
+        new.iter()
+            .any(|node| shared.core.problem(node) == Some(Problem::Connecting))
+    };
+    let mut watch = NodeWatch::new(Arc::clone(state));
+    let connected = async { while is_connecting() && watch.changed().await.is_some() {} };
+    let _in_time = within(&*state.runtime, PATIENCE, connected).await;
+    !new.is_empty()
 }
 
 /// See [`Client::ready`].

@@ -14,8 +14,11 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
 use fastrand::Rng;
+use quorlock_core::Endpoint;
 use quorlock_driver::{Builder, Runtime, Stream, Task, Timer};
-use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime, StoredKeys};
+use quorlock_embedded::{
+    ClusterView, ConnectionId, Incarnation, Node, ServerConfig, ServerTime, StoredKeys,
+};
 use smol::Executor;
 
 /// The age of the nodes: longer than any quarantine.
@@ -147,6 +150,26 @@ impl Hosts {
         self
     }
 
+    /// Makes the nodes a Redis Cluster, in which the first one has all slots. The others are its replicas.
+    #[must_use]
+    pub fn cluster(self) -> Self {
+        self.promote(0, 0);
+        self
+    }
+
+    /// A failover in a cluster: the node `new` gets the keys of `old`, and all nodes know that it has all slots.
+    pub fn promote(&self, old: usize, new: usize) {
+        let address = |node| Endpoint::new("127.0.0.1", u16::try_from(node + 1).expect("a port"));
+        let nodes = &mut self.state().nodes;
+        let keys = nodes[old].node.snapshot();
+        for (index, it) in nodes.iter_mut().enumerate() {
+            let mut view = ClusterView::new(address(index));
+            view.assign(0..=16_383, &address(new));
+            it.node.set_cluster(view);
+        }
+        nodes[new].node.restore(&keys);
+    }
+
     /// A builder for a client of all nodes.
     #[must_use]
     pub fn builder(&self) -> Builder {
@@ -154,6 +177,9 @@ impl Hosts {
         let nodes = self.state().nodes.len();
         let urls = (1..=nodes).map(|port| format!("redis://127.0.0.1:{port}"));
         let builder = Builder::new(|| Ok(Arc::new(runtime) as Arc<dyn Runtime>));
+        if self.state().nodes[0].node.cluster().is_some() {
+            return builder.cluster(urls).expect("URLs");
+        }
         builder.nodes(urls).expect("URLs")
     }
 

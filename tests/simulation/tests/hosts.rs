@@ -13,7 +13,9 @@ use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
-use quorlock_driver::{AcquireError, Client, Fairness, JobRun, JobTurn, Request, RestartCheck};
+use quorlock_driver::{
+    AcquireError, Client, Fairness, Holder, JobRun, JobTurn, Request, RestartCheck,
+};
 use quorlock_groups::{MultiRequest, Semaphore};
 use quorlock_simulation::hosts::Hosts;
 
@@ -596,4 +598,25 @@ fn a_finished_job_leaves_its_place_in_a_fair_queue() {
         let next = within(&world, mark * 2, third).await;
         assert!(next.is_some_and(|it| it.is_ok()));
     });
+}
+
+#[test]
+fn an_idle_client_unlocks_a_key_after_a_failover_in_a_cluster() {
+    for is_frozen in [false, true] {
+        let world = Hosts::new(2, 0).cluster();
+        let client = world.builder().build().unwrap();
+        world.clone().run(async move {
+            let guard = client.lock("job").acquire().await.unwrap();
+            guard.finish(INTERVAL).await;
+            world.sleep(Duration::from_secs(1)).await;
+            if is_frozen {
+                world.freeze(0, INTERVAL);
+            }
+            world.promote(0, 1);
+            world.sleep(Duration::from_secs(5)).await;
+            let status = client.unlock("job").await.unwrap();
+            assert_eq!(status.holder, Holder::Free, "{status:?}");
+            assert_eq!(world.look(1, &"job".into()), None);
+        });
+    }
 }
