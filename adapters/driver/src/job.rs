@@ -1,6 +1,6 @@
 //! Work for one of many hosts: jobs that run once, and leaders.
 
-use core::future::Future;
+use core::future::{Future, pending};
 use core::pin::pin;
 use core::time::Duration;
 use std::time::Instant;
@@ -18,6 +18,12 @@ use crate::runtime::within;
 
 /// The longest pause between two checks of a job that another host runs.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long after the end of its job a host tries to read the mark.
+const OUTAGE: Duration = Duration::from_secs(10);
+
+/// The pause before it tries that again.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// A job that several hosts start at the same times, and that only one of them runs; see [`Client::job`].
 #[derive(Clone, Debug)]
@@ -310,18 +316,27 @@ impl Job {
     }
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
-    /// to [`finish`](Guard::finish), and `release` is its result.
+    /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again until 10 s after the end
+    /// of the job.
     pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
         // a primary also shows a mark that its replicas do not have
         if matches!(release.verdict, Verdict::Unverified { .. }) {
             return false;
         }
-        let is_done = self
-            .status()
-            .await
-            .is_some_and(|it| matches!(it.holder, Holder::Done(_)));
-        // after this time, the mark may be gone again
-        is_done || self.now().saturating_duration_since(ended) >= rest
+        let client = self.request.client();
+        loop {
+            let holder = self.status().await.map_or(Holder::Unknown, |it| it.holder);
+            let elapsed = self.now().saturating_duration_since(ended);
+            // after this time, the mark may be gone again
+            if matches!(holder, Holder::Done(_)) || elapsed >= rest {
+                return true;
+            }
+            let has_time = elapsed + PAUSE + PATIENCE < rest.min(OUTAGE);
+            if holder != Holder::Unknown || !has_time || client.handle.state.lock().ended {
+                return false;
+            }
+            self.within(PAUSE, pending::<()>()).await;
+        }
     }
 
     fn now(&self) -> Instant {

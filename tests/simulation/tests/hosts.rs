@@ -620,3 +620,25 @@ fn an_idle_client_unlocks_a_key_after_a_failover_in_a_cluster() {
         });
     }
 }
+
+#[test]
+fn a_job_is_done_although_the_connection_breaks_right_after_its_mark() {
+    for micros in (0..10_000).step_by(250) {
+        let world = Hosts::new(1, 0);
+        let client = world.builder().build().unwrap();
+        world.clone().run(async move {
+            let work = async {
+                let hosts = world.clone();
+                let outage = async move {
+                    hosts.sleep(Duration::from_micros(micros)).await;
+                    hosts.refuse(0, Duration::from_secs(1));
+                    hosts.cut(0);
+                };
+                world.spawn(outage).detach();
+                Ok::<_, Infallible>(())
+            };
+            let run = client.job("job").every(INTERVAL).run(work).await.unwrap();
+            assert_eq!(run, JobRun::Done(()), "an outage after {micros} µs");
+        });
+    }
+}
