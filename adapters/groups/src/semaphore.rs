@@ -123,7 +123,8 @@ impl Semaphore {
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once.
     ///
     /// # Errors
-    /// The error of the permit that was refused last. A permit that is refused permanently only counts if all are.
+    /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is
+    /// always the latter. A permit that is refused permanently only counts if all are.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let runtime = Arc::clone(
             self.permits
@@ -160,6 +161,7 @@ impl Semaphore {
         };
         let mut span = STEP;
         let mut step = pause(span);
+        let mut contended = None;
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
@@ -168,8 +170,14 @@ impl Semaphore {
                         // a permit may be refused permanently, and others may be on other nodes
                         still.extend(others.next().map(wait));
                     }
-                    if decided.is_ok() || still.is_empty() {
-                        return decided.map_err(with_whole_time);
+                    match decided {
+                        Ok(permit) => return Ok(permit),
+                        // the nodes may have had no time to answer for the last permit
+                        Err(error) if still.is_empty() => {
+                            return Err(with_whole_time(contended.unwrap_or(error)));
+                        }
+                        Err(error @ AcquireError::Contended { .. }) => contended = Some(error),
+                        Err(_) => {}
                     }
                     waiting = select_all(still);
                 }

@@ -642,3 +642,24 @@ fn a_job_is_done_although_the_connection_breaks_right_after_its_mark() {
         });
     }
 }
+
+#[test]
+fn a_full_semaphore_does_not_blame_healthy_nodes() {
+    let world = Hosts::new(3, 0);
+    let [holder, waiter] = [(); 2].map(|()| {
+        let client = world.builder().build().unwrap();
+        Semaphore::new(&client, "gpu", 2)
+    });
+    world.run(async move {
+        let _permits = [
+            holder.acquire().await.unwrap(),
+            holder.acquire().await.unwrap(),
+        ];
+        // after 500 ms, the caller begins to wait for the second permit
+        for micros in (499_000..505_000).step_by(100) {
+            let refused = waiter.acquire_within(Duration::from_micros(micros)).await;
+            let error = refused.unwrap_err();
+            assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+        }
+    });
+}
