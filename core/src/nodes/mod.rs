@@ -53,8 +53,13 @@ pub enum NodeState {
 enum Trust {
     /// The client has asked whether the node is armed.
     Arming,
-    /// The node may have lost locks, and does not vote until this time.
-    Quarantined(QuarantineCause, Instant),
+    /// The node may have lost locks, and does not vote for some time.
+    Quarantined {
+        /// The cause, as it was at `since`.
+        cause: QuarantineCause,
+        since: Instant,
+        until: Instant,
+    },
     /// The node does not vote, for a reason other than lost locks.
     Refused(Problem),
     /// The node votes for new locks.
@@ -200,8 +205,12 @@ impl Nodes {
         }
         match &entry.trust {
             Trust::Arming => Some(Problem::Connecting),
-            Trust::Quarantined(cause, until) => Some(Problem::Quarantined(Quarantine {
-                cause: *cause,
+            Trust::Quarantined {
+                cause,
+                since,
+                until,
+            } => Some(Problem::Quarantined(Quarantine {
+                cause: cause.after(now.duration_since(*since)),
                 left: until.duration_since(now),
             })),
             Trust::Refused(problem) => Some(problem.clone()),

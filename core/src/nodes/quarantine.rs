@@ -43,6 +43,17 @@ pub enum QuarantineCause {
     Restarted(Duration),
 }
 
+impl QuarantineCause {
+    /// The same cause, this much later.
+    pub(crate) const fn after(self, span: Duration) -> Self {
+        match self {
+            Self::ClockApart(_) | Self::ClockJumped(_) | Self::NotArmed => self,
+            Self::Replaced(ago) => Self::Replaced(ago.saturating_add(span)),
+            Self::Restarted(ago) => Self::Restarted(ago.saturating_add(span)),
+        }
+    }
+}
+
 /// A node that is not asked for new locks for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quarantine {

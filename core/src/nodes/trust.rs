@@ -238,11 +238,18 @@ impl Nodes {
     fn quarantine(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         let until = now + left;
         match self.trust(node) {
-            Some(Trust::Quarantined(_, known)) if *known >= until => return,
+            Some(Trust::Quarantined { until: known, .. }) if *known >= until => return,
             Some(Trust::Refused(_)) => return,
             _ => {}
         }
-        self.set_trust(node, Trust::Quarantined(cause, until));
+        self.set_trust(
+            node,
+            Trust::Quarantined {
+                cause,
+                since: now,
+                until,
+            },
+        );
         self.timers.set(node.index(), until);
     }
 

@@ -663,3 +663,17 @@ fn a_full_semaphore_does_not_blame_healthy_nodes() {
         }
     });
 }
+
+#[test]
+fn an_error_says_how_long_ago_a_server_in_quarantine_has_started() {
+    let world = Hosts::new(1, 0);
+    world.restart_empty(0);
+    let client = world.builder().build().unwrap();
+    let refused = world.run(
+        client
+            .lock("key")
+            .acquire_within(Duration::from_millis(8_500)),
+    );
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("the server started 8 s ago"), "{error}");
+}
