@@ -329,7 +329,13 @@ impl Lease {
                 | AcquireReply::TokenTooLow(_),
             )
             | Err(CommandError::NotSent(_))
-                if self.upkeep.asked_again.contains(node) => {}
+                if self.upkeep.asked_again.contains(node) =>
+            {
+                // a renewal shows whether the node needs a repair
+                if answer.is_ok() {
+                    self.renew_early(cx);
+                }
+            }
             Ok(_) | Err(CommandError::NotSent(_)) => {
                 self.may_hold.remove(node);
                 self.upkeep.missing.insert(node);

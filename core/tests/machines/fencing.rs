@@ -308,6 +308,29 @@ fn a_node_that_has_our_key_but_a_higher_counter_is_released() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
+/// A rival had the key, and has raised the counter. It releases the key before our script arrives.
+#[test]
+fn a_node_that_refuses_our_token_after_the_grant_is_repaired_early() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    world.set.acquire(world.now, request).unwrap();
+    let [_, set, count] =
+        [Operation::Clock, Operation::Set, Operation::Count].map(|it| world.command(it));
+    world.answer(2, &set, held(10_000));
+    let script = world.command(Operation::Acquire);
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    acquired(world.event());
+    world.answer(2, &script, Said::TokenTooLow(EPOCH + 2 * MARGIN));
+    world.run_to(10_000);
+    assert_eq!(world.now, at(20));
+    let renewal = world.command(Operation::Extend);
+    world.answer(0, &renewal, Said::Done);
+    world.answer(1, &renewal, Said::Done);
+    world.answer(2, &renewal, Said::Missing);
+    assert_eq!(world.command(Operation::Repair).to, nodes(&[2]));
+}
+
 #[test]
 fn a_node_with_another_owner_is_not_released() {
     let mut world = world_of(&[0, 0, 0], true);
