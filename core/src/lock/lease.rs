@@ -260,7 +260,9 @@ impl Lease {
             lease.upkeep.missing = missing;
             lease.upkeep.asked_again = round.asked_again;
         }
-        if !round.refused.is_empty() {
+        // a node in quarantine was not asked, but it accepts a repair
+        let quarantined = cx.nodes.voting.difference(cx.nodes.granting);
+        if !round.refused.is_empty() || !missing.intersection(quarantined).is_empty() {
             lease.renew_early(cx);
         } else if !round.failed.intersection(cx.busy).is_empty() {
             // these nodes were left out, and get the key after a renewal
@@ -269,7 +271,7 @@ impl Lease {
         lease
     }
 
-    /// A node has refused our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the
+    /// A node does not have our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the
     /// age of the lock, because the other owner's key may stay for long.
     fn renew_early(&mut self, cx: &Context) {
         if self.auto_extend {

@@ -677,3 +677,18 @@ fn an_error_says_how_long_ago_a_server_in_quarantine_has_started() {
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("the server started 8 s ago"), "{error}");
 }
+
+#[test]
+fn a_lock_from_the_quarantine_of_one_node_outlasts_the_restart_of_the_next() {
+    let world = Hosts::new(3, 0);
+    let client = world.builder().build().unwrap();
+    let second = Duration::from_secs(1);
+    world.clone().run(async move {
+        world.restart_empty(0);
+        world.sleep(second * 9).await;
+        let guard = client.lock("key").acquire().await.unwrap();
+        world.sleep(second).await;
+        world.restart_empty(1);
+        guard.run(world.sleep(INTERVAL)).await.unwrap();
+    });
+}
