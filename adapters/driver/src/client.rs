@@ -104,7 +104,7 @@ impl Client {
         let not_connected = Err(CommandError::NotSent(Problem::Connecting));
         let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
         if found.holder() == Holder::Unknown
-            && (was_early && nodes::first_connections(state).await
+            && ((was_early && nodes::first_connections(state).await)
                 || nodes::new_primary(state, &key, &found).await)
         {
             found = state.inspect(key)?.wait(Clone::clone).await?;
