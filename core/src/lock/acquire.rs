@@ -835,11 +835,12 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // A round that has just begun has few answers. So report why the previous round failed, or that the lock has spent most
-        // of its time in a queue.
+        // A round that has just begun has few answers. So report why the previous round failed. Without one, do not blame silent
+        // nodes if the lock has spent most of its time in a queue, or if they usually need longer.
         let age = cx.now.duration_since(round.started);
-        let was_queued = age < round.started.duration_since(self.received);
-        let earlier = self.history().last_round.or(was_queued.then_some(open));
+        let queued = round.started.duration_since(self.received);
+        let was_short = age < queued.max(cx.round_took * 2);
+        let earlier = self.history().last_round.or(was_short.then_some(open));
         let judged = earlier
             .filter(|_| age < cx.config.timing.stall_after)
             .unwrap_or(round);

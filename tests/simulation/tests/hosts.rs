@@ -692,3 +692,31 @@ fn a_lock_from_the_quarantine_of_one_node_outlasts_the_restart_of_the_next() {
         guard.run(world.sleep(INTERVAL)).await.unwrap();
     });
 }
+
+/// The caller gets one part shortly before its deadline, and then asks for the other one again.
+#[test]
+fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
+    const PATIENCE: Duration = Duration::from_secs(1);
+    let mut failures = 0;
+    for micros in (0..10_000).step_by(100) {
+        let world = Hosts::new(3, micros);
+        let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+        let outcome = world.clone().run(async move {
+            let guard = holder.lock("a").acquire().await.unwrap();
+            let both = MultiRequest::new(["a", "b"].map(|key| waiter.lock(key)));
+            let acquiring =
+                world.spawn(both.acquire_within(PATIENCE + Duration::from_micros(micros)));
+            world.sleep(PATIENCE).await;
+            drop(guard);
+            acquiring.await.map(drop)
+        });
+        if let Err(error) = outcome {
+            assert!(
+                !matches!(error, AcquireError::Unreachable { .. }),
+                "{error}"
+            );
+            failures += 1;
+        }
+    }
+    assert!((1..100).contains(&failures), "{failures} failures");
+}
