@@ -16,6 +16,10 @@ use crate::wire::reply::{CommandError, StoredLock};
 /// How long to wait for the other nodes after a quorum has answered. So a frozen node does not hold up the result.
 const LATE: Duration = Duration::from_millis(200);
 
+/// If the answers of the quorum differ, a distant node may decide. It has this long from the question on. A job waits a second for
+/// the result.
+const DISTANT: Duration = Duration::from_millis(800);
+
 /// The questions that are not fully answered yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
@@ -25,6 +29,7 @@ pub(super) struct Inspections {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Inspection {
     keys: Keys,
+    asked: Instant,
     pending: NodeSet,
     /// Redirects between the nodes of a cluster.
     redirects: Redirects,
@@ -56,6 +61,7 @@ impl Inspections {
         });
         let id = self.open.insert(|_| Inspection {
             keys: keys.clone(),
+            asked: cx.now,
             pending,
             redirects: Redirects::NONE,
             found: Inspected {
@@ -82,9 +88,15 @@ impl Inspections {
         {
             let found = &mut inspection.found;
             found.nodes.push((node, answer));
-            let answered = found.nodes.iter().filter(|(_, it)| it.is_ok()).count();
-            if answered == found.needed {
-                self.open.set_timer(id, cx.now + LATE);
+            let answers = found.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+            let mut owners = answers.map(|it| &it.owner);
+            if owners.clone().count() == found.needed {
+                let first = owners.next();
+                let mut until = cx.now + LATE;
+                if owners.any(|owner| Some(owner) != first) {
+                    until = until.max(inspection.asked + DISTANT);
+                }
+                self.open.set_timer(id, until);
             }
             self.settle(cx, id);
         }

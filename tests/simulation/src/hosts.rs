@@ -67,6 +67,8 @@ struct SimulatedNode {
     frozen_until: Duration,
     /// The node refuses new connections until then.
     refuses_until: Duration,
+    /// See [`Hosts::distant`].
+    round_trip: Duration,
 }
 
 enum Event {
@@ -113,6 +115,7 @@ impl Hosts {
                 node: Node::new(config, BEGIN.before(AGE)),
                 frozen_until: Duration::ZERO,
                 refuses_until: Duration::ZERO,
+                round_trip: Duration::ZERO,
             }
         };
         Self(Arc::new(Shared {
@@ -147,6 +150,15 @@ impl Hosts {
     #[must_use]
     pub fn uneven(self) -> Self {
         self.state().is_uneven = true;
+        self
+    }
+
+    /// Adds so many milliseconds to each round trip to each node.
+    #[must_use]
+    pub fn distant(self, millis: &[u64]) -> Self {
+        for (node, millis) in self.state().nodes.iter_mut().zip(millis) {
+            node.round_trip = Duration::from_millis(*millis);
+        }
         self
     }
 
@@ -326,7 +338,8 @@ impl State {
 
     /// When a message arrives that is sent over this link now.
     fn arrival(&mut self, link: usize) -> Duration {
-        self.now + self.links[link].distance.unwrap_or_else(|| self.delay())
+        let way = self.nodes[self.links[link].node].round_trip / 2;
+        self.now + way + self.links[link].distance.unwrap_or_else(|| self.delay())
     }
 
     /// Whether a rough world makes trouble now. It does so one time in `times`.

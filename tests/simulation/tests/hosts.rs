@@ -720,3 +720,17 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     }
     assert!((1..100).contains(&failures), "{failures} failures");
 }
+
+#[test]
+fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
+    let world = Hosts::new(3, 0).distant(&[0, 0, 600]);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let job = client.job("report").every(INTERVAL);
+        let run = || job.clone().run(async { Ok::<_, Infallible>(()) });
+        world.sleep(INTERVAL).await;
+        assert_eq!(run().await.unwrap(), JobRun::Done(()));
+        world.delete(0, "report");
+        assert!(matches!(run().await.unwrap(), JobRun::DoneElsewhere(_)));
+    });
+}
