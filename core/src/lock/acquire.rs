@@ -507,9 +507,7 @@ impl Acquisition {
         {
             let (former, refusals) = (&mut history.former_owner, &history.refusals);
             former.on_granted(cx.now, node, refusals);
-            if cx.nodes.late.contains(node) {
-                history.slow.insert(node);
-            }
+            history.slow.insert(node);
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
@@ -634,12 +632,13 @@ impl Acquisition {
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
         let is_early = cx.now < round.started + SLOW_NODE;
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
+        // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
+        let adopts = self.request.adopts.is_some();
         let late = match &self.history {
-            // only the nodes with the detached lock can grant an adoption
-            _ if is_patient && self.request.adopts.is_some() => NodeSet::EMPTY,
+            _ if is_patient && adopts => NodeSet::EMPTY,
             // if we gave up deleted keys, other waiters would take that for a release by their owner
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
-            Some(history) if is_patient => cx.nodes.late_at(cx.now).difference(history.slow),
+            Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
             Some(_) | None => cx.nodes.late_at(cx.now),
         };
         match split_vote::next_step(round, late) {

@@ -20,7 +20,7 @@ pub(crate) struct History {
     pub(super) highest_counter: Option<u64>,
     /// How many rounds in a row were lost only because the token was too low.
     pub(super) tokens_too_low: u32,
-    /// Late nodes that have granted the lock since the last lost round. They are slow, and not frozen.
+    /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
     pub(super) slow: NodeSet,
 }
 

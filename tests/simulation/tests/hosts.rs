@@ -734,3 +734,19 @@ fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
         assert!(matches!(run().await.unwrap(), JobRun::DoneElsewhere(_)));
     });
 }
+
+#[test]
+fn an_adoption_waits_for_a_distant_node_if_a_near_one_lacks_the_key() {
+    for (distances, lacking) in [([0, 0, 450], 0), ([100, 300, 600], 1)] {
+        let world = Hosts::new(3, 0).distant(&distances);
+        let client = world.builder().build().unwrap();
+        world.clone().run(async move {
+            world.sleep(INTERVAL).await;
+            let guard = client.lock("key").acquire().await.unwrap();
+            let ticket = guard.detach().unwrap();
+            world.sleep(Duration::from_secs(1)).await;
+            world.delete(lacking, "key");
+            client.adopt(&ticket).await.unwrap().release().await;
+        });
+    }
+}
