@@ -360,12 +360,14 @@ impl Job {
         }
         // once the marks have expired, no answer can show whether there was a quorum of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
-            let marks = Doubt::of_marks(&status, asked, self.request.client().votes_needed());
-            *doubt = marks.or_else(|| match status.holder {
-                // a free lock may be a split vote, which another host is about to win
-                Holder::Done(_) | Holder::Free | Holder::Held { .. } => self.running_at(asked),
-                Holder::Unknown => doubt.take(),
-            });
+            let needed = self.request.client().votes_needed();
+            let silent = status.nodes.iter().filter(|(_, it)| it.is_err()).count();
+            if let Some(marks) = Doubt::of_marks(&status, asked, needed) {
+                *doubt = Some(marks);
+            } else if silent < needed {
+                // No quorum has the mark. But even a free lock may be a split vote, which another host is about to win.
+                *doubt = self.running_at(asked);
+            }
         }
         None
     }

@@ -750,3 +750,22 @@ fn an_adoption_waits_for_a_distant_node_if_a_near_one_lacks_the_key() {
         });
     }
 }
+
+/// One node is down, and another owner has the key on a second one. So no answer names a holder, but none has a mark either.
+#[test]
+fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
+    let world = Hosts::new(3, 0);
+    let [first, second] = [(); 2].map(|()| world.builder().build().unwrap());
+    world.clone().run(async move {
+        let guard = first.lock("report").acquire().await.unwrap();
+        let job = second.job("report").every(INTERVAL);
+        let running = world.spawn(job.run(async { Ok::<_, Infallible>(()) }));
+        world.sleep(Duration::from_secs(1)).await;
+        // the first host dies, and leaves its key on one node
+        drop(guard.detach().unwrap());
+        world.refuse(0, INTERVAL);
+        world.restart_empty(0);
+        world.delete(1, "report");
+        assert_eq!(running.await.unwrap(), JobRun::Done(()));
+    });
+}
