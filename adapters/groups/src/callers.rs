@@ -1,10 +1,10 @@
 //! A queue of callers, in which only the first few may act.
 
 use core::future::poll_fn;
-use core::hash::Hash;
+use core::hash::{BuildHasher, BuildHasherDefault, Hash};
 use core::task::{Poll, Waker};
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::DefaultHasher;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The callers of a queue by their numbers, with the wakers of those that wait to get to the front.
