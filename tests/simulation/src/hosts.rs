@@ -153,7 +153,7 @@ impl Hosts {
         self
     }
 
-    /// Adds so many milliseconds to each round trip to each node.
+    /// Makes the round trip to each node longer by its number of milliseconds.
     #[must_use]
     pub fn distant(self, millis: &[u64]) -> Self {
         for (node, millis) in self.state().nodes.iter_mut().zip(millis) {
