@@ -141,7 +141,7 @@ impl<'p> World<'p> {
                 return self.check_told();
             }
             self.now = at;
-            self.moment.check_next(at)?;
+            self.moment.check_next(at, self.queue.heap.len())?;
             match self.due(what) {
                 Due::Later(at) => self.queue.push(at, what),
                 Due::Never => {}
@@ -612,23 +612,27 @@ impl World<'_> {
     }
 }
 
-/// More events than this at one time mean an endless loop.
-const MOST_AT_ONCE: u32 = 10_000;
+/// More new events than this at one time mean an endless loop.
+const MOST_AT_ONCE: usize = 10_000;
 
 /// Counts the events at one time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Moment {
-    at: u64,
-    events: u32,
+    /// `None` before the first event.
+    at: Option<u64>,
+    /// How many more events may happen at this time.
+    left: usize,
 }
 
 impl Moment {
-    /// The next event happens at `at`.
-    pub(super) fn check_next(&mut self, at: u64) -> Checked {
-        self.events = if at > self.at { 0 } else { self.events + 1 };
-        self.at = at;
-        if self.events > MOST_AT_ONCE {
+    /// The next event happens at `at`. The `planned` events may all be due at once, for example when a paused node goes on.
+    pub(super) fn check_next(&mut self, at: u64, planned: usize) -> Checked {
+        if self.at < Some(at) {
+            (self.at, self.left) = (Some(at), planned + MOST_AT_ONCE);
+        } else if self.left == 0 {
             return Err(Invariant::TimersAdvance.broken("an endless loop of events at one time"));
+        } else {
+            self.left -= 1;
         }
         Ok(())
     }
@@ -670,11 +674,11 @@ mod tests {
     fn i09_a_world_that_turns_in_a_circle_is_seen() {
         let mut moment = Moment::default();
         for at in 1..3 {
-            for _ in 0..=MOST_AT_ONCE {
-                assert_eq!(broken(moment.check_next(at)), None);
+            for _ in 0..=MOST_AT_ONCE + 7 {
+                assert_eq!(broken(moment.check_next(at, 7)), None);
             }
         }
-        assert_eq!(broken(moment.check_next(2)), SEEN);
-        assert_eq!(broken(moment.check_next(3)), None, "a later time");
+        assert_eq!(broken(moment.check_next(2, 100)), SEEN);
+        assert_eq!(broken(moment.check_next(3, 0)), None, "a later time");
     }
 }
