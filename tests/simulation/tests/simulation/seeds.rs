@@ -3,7 +3,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
-use quorlock_simulation::plan::{Fate, Fault, FaultKind, Plan};
+use quorlock_simulation::plan::{Fate, Fault, FaultKind, Network, Plan};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Invariant, Profile, Required, Tally, record, run};
 
@@ -88,10 +88,14 @@ fn i18_queues_of_waiters_change_nothing_but_the_order() {
         ("nodes that lost keys", sum.amnesia),
     ];
     assert_seen(&seen, 1);
-    // If nodes lose a key, a waiter that has won keeps its votes by handovers. So this check needs runs without faults.
+    // If nodes lose a key, a waiter that has won keeps its votes by handovers. So this check needs runs without faults. It also
+    // needs runs without slow messages, after which a key that has expired can look deleted.
     let calm = sweep(seeds(500_000, SEEDS / 2), |seed| {
         let mut plan = Profile::Fair.plan(seed);
         plan.faults.clear();
+        if let Network::Varying(weather) = &mut plan.network {
+            weather.slow_one_in = 0;
+        }
         plan
     });
     assert_seen(&[("refused behind a waiter", calm.behind)], 1);
