@@ -1,13 +1,14 @@
 //! The clients of one `quorlock` command: one for each group of nodes.
 
+use core::mem::{Discriminant, discriminant};
 use core::time::Duration;
 use std::time::Instant;
 
 use futures_util::future::join_all;
 use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_tokio::{
-    BuildError, Builder, Client, Fairness, Guard, Login, NodeStatus, NodeWatch, Problem, Request,
-    RestartCheck, Timing, Warning,
+    BuildError, Builder, Client, Fairness, Guard, Login, NodeStatus, NodeWatch, Problem,
+    QuarantineCause, Request, RestartCheck, Timing, Warning,
 };
 
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
@@ -197,22 +198,25 @@ async fn report_nodes(mut watch: NodeWatch, report: Report) {
 /// The last report about a node. A node that was never reported counts as ready.
 #[derive(Clone, Debug, Default)]
 struct LastReport {
-    /// Why the node does not vote. The text does not change while the problem lasts.
+    /// Why the node does not vote, unless it is in quarantine. The text does not change while the problem lasts.
     problem: Option<String>,
+    /// The kind of cause, without the uptime of the server: that grows while the quarantine lasts.
+    cause: Option<Discriminant<QuarantineCause>>,
     quarantined_until: Option<Instant>,
     warning: Option<Warning>,
 }
 
 impl LastReport {
     fn of(node: &NodeStatus) -> Self {
-        let (problem, left) = match &node.problem {
+        let (problem, quarantine) = match &node.problem {
             None => (None, None),
-            Some(Problem::Quarantined(it)) => (Some(it.cause.to_string()), Some(it.left)),
+            Some(Problem::Quarantined(it)) => (None, Some(it)),
             Some(problem) => (Some(problem.to_string()), None),
         };
         Self {
             problem,
-            quarantined_until: left.and_then(|left| Instant::now().checked_add(left)),
+            cause: quarantine.map(|it| discriminant(&it.cause)),
+            quarantined_until: quarantine.and_then(|it| Instant::now().checked_add(it.left)),
             warning: node.warning,
         }
     }
@@ -223,13 +227,14 @@ impl LastReport {
             (None, _) | (_, None) => false,
         };
         let is_new_warning = self.warning.is_some() && self.warning != told.warning;
-        self.problem != told.problem || is_new_warning || is_new_quarantine
+        let is_new_problem = self.problem != told.problem || self.cause != told.cause;
+        is_new_problem || is_new_warning || is_new_quarantine
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorlock_tokio::{Quarantine, QuarantineCause};
+    use quorlock_tokio::Quarantine;
 
     use super::*;
 
@@ -237,7 +242,7 @@ mod tests {
         NodeStatus {
             name: "h:1".to_owned(),
             problem: Some(Problem::Quarantined(Quarantine {
-                cause: QuarantineCause::NotArmed,
+                cause: QuarantineCause::Restarted(Duration::from_secs(30 - left_secs)),
                 left: Duration::from_secs(left_secs),
             })),
             warning: None,
