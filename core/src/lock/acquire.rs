@@ -840,8 +840,9 @@ impl Acquisition {
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
         let earlier = self.history().last_round.or(was_short.then_some(open));
+        // a round that has won is only waiting for the owner of a deleted key, and that is the reason
         let judged = earlier
-            .filter(|_| age < cx.config.timing.stall_after)
+            .filter(|_| age < cx.config.timing.stall_after && open.decision() != Decision::Won)
             .unwrap_or(round);
         let reason = self.failure(cx, &judged);
         self.fail(cx, &judged, reason)

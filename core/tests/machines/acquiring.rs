@@ -801,6 +801,22 @@ fn waits_for_the_former_holder(request: AcquireRequest) {
     );
 }
 
+#[test]
+fn a_waiter_reports_a_key_that_it_finds_deleted_just_before_its_deadline() {
+    let deadline = TTL * 7 / 10;
+    let mut world = waiting_with(World::request(Wait::Until(at(deadline))));
+    world.now = at(deadline - 10);
+    world.set.handle_timeout(world.now);
+    let command = world.command(Operation::Acquire);
+    world.answer_all(&command, &Said::Done);
+    world.run_to(deadline);
+    let problems = failure(world.event()).problems;
+    assert_eq!(
+        problems,
+        [0, 1, 2].map(|it| (node(it), Problem::KeyDeleted))
+    );
+}
+
 /// Other waiters would take a release of the deleted keys for one by the holder, and would get the lock at once.
 #[test]
 fn a_waiter_that_finds_a_deleted_key_waits_for_a_late_node() {
