@@ -61,13 +61,13 @@ pub(crate) fn status(
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
-        let (mut lock, mut is_kept) = (None, false);
+        let (mut lock, mut kept) = (None, None);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
-                let former = status.holder;
+                let former = status;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
-                is_kept = has_kept(&former, &status.holder);
+                kept = why_kept(&former, &status);
                 for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
                     complain(format!(
                         "{name} may still have the key: check it later with `quorlock status`"
@@ -94,17 +94,14 @@ pub(crate) fn status(
             client.votes_needed()
         };
         let (lines, exit) = answer(&nodes, lock, votes_needed);
-        if is_kept && exit == Exit::SUCCESS {
-            complain(
-                "the lock was not taken away: its key is not from quorlock, or can't be changed; \
-                 if no program needs the key, delete it on each node",
-            );
+        if let Some(reason) = kept.filter(|_| exit == Exit::SUCCESS) {
+            complain(reason);
         }
         // a node can delete a key even if it does not vote
-        let exit = match (unlock, is_kept) {
+        let exit = match (unlock, kept) {
             (false, _) => exit,
-            (true, false) => Exit::SUCCESS,
-            (true, true) => Exit::UNAVAILABLE,
+            (true, None) => Exit::SUCCESS,
+            (true, Some(_)) => Exit::UNAVAILABLE,
         };
         Ok((lines, exit))
     })
@@ -146,13 +143,25 @@ fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     }
 }
 
-/// Whether the former holder may still have the lock after `unlock`.
-fn has_kept(former: &Holder, now: &Holder) -> bool {
-    match (former, now) {
+/// Why the former holder may still have the lock after `unlock`; `None` if it does not have it.
+fn why_kept(former: &LockStatus, now: &LockStatus) -> Option<&'static str> {
+    let is_kept = match (&former.holder, &now.holder) {
+        (_, Holder::Free) => false,
+        (Holder::Unknown, _) | (_, Holder::Unknown) | (Holder::Done(_), Holder::Done(_)) => true,
         (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,
-        (Holder::Done(_), Holder::Done(_)) => true,
-        (_, now) => *now == Holder::Unknown,
-    }
+        (Holder::Free | Holder::Done(_) | Holder::Held { .. }, _) => false,
+    };
+    let lacks_answers = |status: &LockStatus| {
+        let mut errors = status.nodes.iter().filter_map(|(_, it)| it.as_ref().err());
+        status.holder == Holder::Unknown && errors.any(|it| !matches!(it, CommandError::Refused(_)))
+    };
+    is_kept.then_some(if lacks_answers(former) || lacks_answers(now) {
+        "too few nodes have answered in time, so the holder may still have the lock; \
+         if it does, try again with a longer --wait"
+    } else {
+        "the lock was not taken away: its key is not from quorlock, or can't be changed; \
+         if no program needs the key, delete it on each node"
+    })
 }
 
 fn answer(
@@ -226,5 +235,30 @@ impl fmt::Display for StatusLine {
                 nodes,
             }) => write!(f, "{votes} of {nodes} nodes vote, {votes_needed} needed"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_one_node(holder: Holder) -> LockStatus {
+        let silent = (String::new(), Err(CommandError::NotSent(Problem::Silent)));
+        let nodes = Vec::from_iter((holder == Holder::Unknown).then_some(silent));
+        LockStatus { holder, nodes }
+    }
+
+    /// Without an answer to the first read, the command can't tell a new holder from the former one.
+    #[test]
+    fn unlock_fails_if_only_the_last_read_shows_a_holder() {
+        let after_silence = |now| why_kept(&of_one_node(Holder::Unknown), &of_one_node(now));
+        let (owner, left) = (Bytes::from("owner"), None);
+        for now in [
+            Holder::Held { owner, left },
+            Holder::Done(core::time::Duration::MAX),
+        ] {
+            assert!(after_silence(now).is_some_and(|it| it.contains("--wait")));
+        }
+        assert_eq!(after_silence(Holder::Free), None);
     }
 }

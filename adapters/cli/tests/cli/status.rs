@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use quorlock_tests::connection::{Connection, keys};
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::{ports, turn};
 use serde_json::Value;
@@ -230,4 +231,20 @@ fn unlock_says_why_it_fails_on_a_full_server() {
     let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
     assert_eq!(told.code(), 69);
     assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
+}
+
+/// Each read has a quarter of `--wait`. The key is fine, so the command must not advise deleting it by hand.
+#[test]
+fn unlock_names_the_wait_if_the_node_is_too_slow() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
+    Connection::to(&fleet[0]).order(&["SET", "key", &owner, "PX", "60000"]);
+    let proxy = Proxy::start(fleet[0].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(275)));
+    let urls = [format!("redis://{}", proxy.address())];
+    let told = outcome(quorlock_on("unlock", &urls, &["--wait", "2s", "key"]));
+    assert_eq!(told.code(), 69);
+    assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
+    assert!(!told.stderr.contains("delete it"), "{}", told.stderr);
 }
