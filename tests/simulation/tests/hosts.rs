@@ -281,10 +281,10 @@ fn crowd(world: &Hosts, permits: &Semaphore, size: usize) -> Vec<smol::Task<()>>
     (0..size).map(task).collect()
 }
 
-/// Each task makes its own `Semaphore`, as the handler of a web request would.
+/// The tasks share clones of one `Semaphore`, or each makes its own, as the handler of a web request would.
 #[test]
 fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
-    let tries = |size| {
+    let tries = |semaphores, tasks_each| {
         let world = Hosts::new(1, 0);
         let client = world.builder().build().unwrap();
         world.clone().run(async move {
@@ -293,13 +293,16 @@ fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
             for _ in 0..10 {
                 held.push(permits().acquire().await.unwrap());
             }
-            let _crowd: Vec<_> = (0..size).map(|_| crowd(&world, &permits(), 1)).collect();
+            let tasks = |_| crowd(&world, &permits(), tasks_each);
+            let _crowd: Vec<_> = (0..semaphores).map(tasks).collect();
             world.sleep(Duration::from_secs(3)).await;
             client.metrics().contended
         })
     };
-    let (small, large) = (tries(30), tries(300));
-    assert!(large < 2 * small, "{small} and {large} tries");
+    let small = tries(30, 1);
+    for large in [tries(300, 1), tries(1, 300)] {
+        assert!(large < 2 * small, "{small} and {large} tries");
+    }
 }
 
 /// The crowd waits for permits that stay held. The other callers must still search for their free permit.
