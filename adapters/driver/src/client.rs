@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorlock_core::{CommandError, Keys, Owner, Problem, RequestError, StoredLock, event::Holder};
+use quorlock_core::{CommandError, Keys, Owner, RequestError, StoredLock, event::Holder};
 use smallvec::SmallVec;
 
 use crate::metrics::Metrics;
@@ -101,11 +101,8 @@ impl Client {
         let state = &self.handle.state;
         let key = owned(key);
         let mut found = state.inspect(key.clone())?.wait(Clone::clone).await?;
-        let not_connected = Err(CommandError::NotSent(Problem::Connecting));
-        let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
         if found.holder() == Holder::Unknown
-            && ((was_early && nodes::first_connections(state).await)
-                || nodes::new_primary(state, &key, &found).await)
+            && nodes::missing_connections(state, &key, &found).await
         {
             found = state.inspect(key)?.wait(Clone::clone).await?;
         }

@@ -1,6 +1,6 @@
 //! Work for one of many hosts: jobs that run once, and leaders.
 
-use core::future::{Future, pending};
+use core::future::Future;
 use core::pin::pin;
 use core::time::Duration;
 use std::time::Instant;
@@ -335,7 +335,7 @@ impl Job {
             if holder != Holder::Unknown || !has_time || client.handle.state.lock().ended {
                 return false;
             }
-            self.within(PAUSE, pending::<()>()).await;
+            client.runtime().timer(self.now() + PAUSE).await;
         }
     }
 

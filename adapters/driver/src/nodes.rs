@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use quorlock_core::event::{Inspected, Warning};
-use quorlock_core::{CommandError, Instant, NodeId, NodeSet, Problem};
+use quorlock_core::{CommandError, CoreClient, Instant, NodeId, NodeSet, Problem};
 
 use crate::runtime::{Alarm, within};
 use crate::shared::{AllNames, ClientState, Shared};
@@ -183,49 +183,65 @@ impl fmt::Display for NotReady {
     }
 }
 
+/// How long `inspect` and `unlock` wait for a connection that the client has just begun.
+const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+
 /// Waits for the first connections of a new client, but only until the client is half a second old. Returns whether it was that
 /// young at the call.
 pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
-    const YOUNG: Duration = Duration::from_millis(500);
-    let left = Instant::since_origin(YOUNG).duration_since(state.now());
+    let left = Instant::since_origin(CONNECT_PATIENCE).duration_since(state.now());
     if left.is_zero() {
         return false;
     }
-    let is_connecting = || {
-        let connects = |node: &NodeStatus| node.problem == Some(Problem::Connecting);
-        let knows_all_slots = state.lock().core.knows_all_slots();
-        !knows_all_slots || NodeStatus::of_all(state).iter().any(connects)
-    };
-    let mut watch = NodeWatch::new(Arc::clone(state));
-    let connected = async { while is_connecting() && watch.changed().await.is_some() {} };
-    let _in_time = within(&*state.runtime, left, connected).await;
+    let is_connecting = |core: &CoreClient| !core.knows_all_slots() || connects(core, core.nodes());
+    wait_while(state, left, is_connecting).await;
     true
 }
 
-/// Waits up to half a second for the connection to a primary of a cluster that the client has only just heard of. Returns whether
-/// there is such a primary for this key, so that the answer `found` is out of date.
-pub(crate) async fn new_primary(state: &Arc<ClientState>, key: &[u8], found: &Inspected) -> bool {
-    const PATIENCE: Duration = Duration::from_millis(500);
+/// Waits for connections that the answer `found` has lacked: the first ones of a new client, or the one to a new primary of a
+/// cluster. Returns whether there were any, so that the caller should ask again.
+pub(crate) async fn missing_connections(
+    state: &Arc<ClientState>,
+    key: &[u8],
+    found: &Inspected,
+) -> bool {
+    let not_connected = Err(CommandError::NotSent(Problem::Connecting));
+    let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
+    if was_early && first_connections(state).await {
+        return true;
+    }
     let voters = state.lock().core.voters(key);
     let Some(mut new) = voters.filter(|_| state.is_cluster) else {
         return false;
     };
     for (node, answer) in &found.nodes {
-        if *answer == Err(CommandError::NotSent(Problem::Connecting)) {
+        if *answer == not_connected {
             new.insert(*node);
         } else {
             new.remove(*node);
         }
     }
-    let is_connecting = || {
-        let shared = state.lock();
-        new.iter()
-            .any(|node| shared.core.problem(node) == Some(Problem::Connecting))
-    };
-    let mut watch = NodeWatch::new(Arc::clone(state));
-    let connected = async { while is_connecting() && watch.changed().await.is_some() {} };
-    let _in_time = within(&*state.runtime, PATIENCE, connected).await;
+    wait_while(state, CONNECT_PATIENCE, |core| connects(core, new)).await;
     !new.is_empty()
+}
+
+/// Whether one of these nodes makes its first connection.
+fn connects(core: &CoreClient, nodes: NodeSet) -> bool {
+    nodes
+        .iter()
+        .any(|node| core.problem(node) == Some(Problem::Connecting))
+}
+
+/// Waits until a change of the nodes makes `condition` false, but no longer than `span`.
+async fn wait_while(
+    state: &Arc<ClientState>,
+    span: Duration,
+    condition: impl Fn(&CoreClient) -> bool,
+) {
+    let mut watch = NodeWatch::new(Arc::clone(state));
+    let holds = || condition(&state.lock().core);
+    let over = async { while holds() && watch.changed().await.is_some() {} };
+    let _in_time = within(&*state.runtime, span, over).await;
 }
 
 /// See [`Client::ready`].
