@@ -738,6 +738,21 @@ fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
     });
 }
 
+/// The first answers differ, so `inspect` waits for the frozen node. It must give up before the job gives up on `inspect`.
+#[test]
+fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
+    let world = Hosts::new(5, 0).distant(&[0, 10, 10, 10, 10]);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let job = client.job("report").at_least(Duration::from_secs(3));
+        let run = || job.clone().run(async { Ok::<_, Infallible>(()) });
+        assert_eq!(run().await.unwrap(), JobRun::Done(()));
+        world.delete(0, "report");
+        world.freeze(4, INTERVAL);
+        assert!(matches!(run().await.unwrap(), JobRun::DoneElsewhere(_)));
+    });
+}
+
 #[test]
 fn an_adoption_waits_for_a_distant_node_if_a_near_one_lacks_the_key() {
     for (distances, lacking) in [([0, 0, 450], 0), ([100, 300, 600], 1)] {
