@@ -160,11 +160,6 @@ async fn session(
     if was_lost.is_some() {
         return Ok(Exit::LOST);
     }
-    if is_unmarked {
-        let error =
-            "the job is done, but too few nodes have recorded that: another host may do it again";
-        return Err(Failed::new(Exit::LOST, error));
-    }
     let gone = |part: &&Part<Release>| part.told.verdict == Verdict::ExpiredEarlier;
     match release.parts.iter().filter(|_| is_held).find(gone) {
         // the lease had not ended, so the key was deleted or the nodes have lost it
@@ -173,6 +168,10 @@ async fn session(
             format_args!(
                 "lost {keys}: its key was gone before the release, so another client may have held it while the command ran"
             ),
+        )),
+        None if is_unmarked => Err(Failed::new(
+            Exit::LOST,
+            "the job is done, but too few nodes have recorded that: another host may do it again",
         )),
         None => Ok(Exit::of_child(status)),
     }

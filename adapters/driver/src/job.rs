@@ -40,7 +40,8 @@ pub enum JobRun<T, E> {
     Done(T),
     /// Another host has done it. The job may run again after this time.
     DoneElsewhere(Duration),
-    /// It ran here and succeeded, but too few nodes know that. So another host may run it again.
+    /// It ran here and succeeded, but too few nodes have recorded that while the lock was held. So another host may run it again,
+    /// or may have done so already.
     DoneUnmarked(T),
     /// It ran here and failed. Another host may try it again.
     Failed(E),
@@ -319,8 +320,8 @@ impl Job {
     /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again until 10 s after the end
     /// of the job.
     pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
-        // a primary also shows a mark that its replicas do not have
-        if matches!(release.verdict, Verdict::Unverified { .. }) {
+        // otherwise a mark proves nothing: it may be from a second run, or the replicas may lack it
+        if release.verdict != Verdict::Verified {
             return false;
         }
         let client = self.request.client();

@@ -128,15 +128,22 @@ impl PendingRelease {
         }
     }
 
-    /// Lets the release mark a job as done on these nodes, until this time.
-    pub(crate) fn mark_done(&mut self, now: Instant, voters: NodeSet, until: Instant) {
+    /// Lets the release mark a job as done on these nodes, until this time. The lock is valid until `valid_until`.
+    pub(crate) fn mark_done(
+        &mut self,
+        now: Instant,
+        voters: NodeSet,
+        until: Instant,
+        valid_until: Instant,
+    ) {
         self.asked = voters;
         self.unsent = voters;
         self.next_owner = Some((Owner::DONE, until));
         if let Some(report_to) = &mut self.report_to {
-            // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away.
-            let latest = self.keys_end.min(until).min(now + MARK_TIMEOUT);
-            report_to.report_by = report_to.report_by.max(latest);
+            // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away,
+            // but no longer: a later answer may show the mark of a second run, which looks like ours.
+            let latest = until.min(now + MARK_TIMEOUT);
+            report_to.report_by = report_to.report_by.max(latest).min(valid_until);
         }
     }
 

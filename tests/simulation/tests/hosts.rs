@@ -738,6 +738,54 @@ fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
     });
 }
 
+/// The node is out of reach from the end of the job until about the end of the lease. Then both hosts race for it.
+#[test]
+fn a_host_does_not_take_the_mark_of_a_second_run_for_its_own() {
+    let mut second_runs = 0;
+    for (lease, outages) in [(10_000, 9_600..10_000), (1_200, 1_000..1_400)] {
+        for outage in outages.step_by(2) {
+            let world = Hosts::new(1, outage);
+            let [first, second] = [(); 2].map(|()| {
+                let client = world.builder().build().unwrap();
+                let job = client.job("report").every(60 * INTERVAL);
+                job.ttl(Duration::from_millis(lease))
+            });
+            let clock = world.clone();
+            let first = world.spawn(first.run(async move {
+                clock.sleep(Duration::from_millis(50)).await;
+                clock.refuse(0, Duration::from_millis(outage));
+                clock.cut(0);
+                Ok::<_, Infallible>(())
+            }));
+            let (first, second) = world.clone().run(async move {
+                world.sleep(Duration::from_millis(20)).await;
+                let second = second.run(async { Ok::<_, Infallible>(()) }).await;
+                (first.await.unwrap(), second.unwrap())
+            });
+            if second == JobRun::Done(()) {
+                second_runs += 1;
+                assert_eq!(first, JobRun::DoneUnmarked(()), "outage of {outage} ms");
+            }
+        }
+    }
+    assert!(second_runs > 0);
+}
+
+/// The first host has not renewed its lease since, so only its release can show the loss.
+#[test]
+fn a_host_is_told_if_its_key_was_deleted_and_the_job_ran_twice() {
+    let world = Hosts::new(1, 0);
+    let [first, second] = [(); 2].map(|()| {
+        let client = world.builder().build().unwrap();
+        client.job("report").every(INTERVAL)
+    });
+    let run = world.clone().run(first.run(async move {
+        world.delete(0, "report");
+        second.run(async { Ok::<_, Infallible>(()) }).await
+    }));
+    assert_eq!(run.unwrap(), JobRun::DoneUnmarked(JobRun::Done(())));
+}
+
 /// The first answers differ, so `inspect` waits for the frozen node. It must give up before the job gives up on `inspect`.
 #[test]
 fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
