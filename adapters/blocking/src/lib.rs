@@ -101,10 +101,14 @@ impl BlockingClient {
         mut work: impl FnMut(&BlockingGuard) -> T,
     ) -> Result<T, AcquireError> {
         loop {
-            match self.lock(&name).run(&mut work) {
-                Ok(done) => return Ok(done),
-                Err(RunError::Acquire(AcquireError::Expired { .. }) | RunError::Lost(_)) => {}
-                Err(RunError::Acquire(error)) => return Err(error),
+            let guard = match self.lock(&name).acquire() {
+                Err(AcquireError::Expired { .. }) => continue,
+                acquired => acquired?,
+            };
+            let led = guard.run(&mut work);
+            guard.release();
+            if let Ok(done) = led {
+                return Ok(done);
             }
         }
     }
@@ -175,8 +179,8 @@ impl BlockingRequest {
     pub fn run<T>(self, work: impl FnOnce(&BlockingGuard) -> T) -> Result<T, RunError> {
         let guard = self.acquire()?;
         let done = guard.run(work);
-        guard.release();
-        Ok(done?)
+        let lost = guard.release().lost;
+        Ok(lost.map_or(done, Err)?)
     }
 
     fn guard<A>(

@@ -184,7 +184,7 @@ pub enum LostCause {
     Closed,
     /// The validity ended.
     Expired,
-    /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews the lease.
+    /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews or releases the lease.
     KeyMissing,
     /// Another owner has the key on a quorum of the nodes. The holder is told at once.
     Overtaken,
@@ -217,13 +217,13 @@ impl From<LeaseLostCause> for LostCause {
     }
 }
 
-/// Why [`Request::run`](crate::Request::run) did not finish the work.
+/// Why [`Request::run`](crate::Request::run) did not finish the work under the lock.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
     /// The lock was not acquired, and the work did not start.
     #[error(transparent)]
     Acquire(#[from] AcquireError),
-    /// The lock was lost, and the work was stopped.
+    /// The lock was lost during the work. The work was stopped, unless it had ended before the client knew of the loss.
     #[error(transparent)]
     Lost(#[from] Lost),
 }

@@ -15,7 +15,7 @@ use quorlock_core::{
     event::{Acquired, NodeVerdict, ReleaseReport, Released, Verdict},
 };
 
-use crate::error::Lost;
+use crate::error::{Lost, LostCause};
 use crate::lock_state::{LockProgress, LockState};
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{NodeNames, named};
@@ -109,7 +109,23 @@ impl Guard {
         self.is_released = true;
         client.relay.wake_all();
         let errors = self.state.read(|it| it.failures().errors.clone());
-        Release::new(&released, errors, client)
+        let mut release = Release::new(&released, errors, client);
+        if released.verdict == Verdict::ExpiredEarlier {
+            release.lost = self.loss_in(released.report);
+        }
+        release
+    }
+
+    /// The loss that these answers to the release show. After the end of validity, they show none: the key may have expired
+    /// after the work.
+    fn loss_in(&self, report: ReleaseReport) -> Option<Lost> {
+        let cause = match (report.held_by_other.is_empty(), report.missing.is_empty()) {
+            (true, true) => return None,
+            (false, true) => LostCause::Overtaken,
+            (_, false) => LostCause::KeyMissing,
+        };
+        let valid_until = self.valid_until();
+        (self.handle.state.runtime.now() < valid_until).then_some(Lost { cause, valid_until })
     }
 
     /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on. Returns the new end of
@@ -399,6 +415,9 @@ async fn unless<L: Future, W: Future>(lost: L, work: W) -> Result<W::Output, L::
 pub struct Release {
     /// The conclusion from the answers of all nodes.
     pub verdict: Verdict<Instant>,
+    /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, or they have lost it. So
+    /// another client may have had the lock during your work.
+    pub lost: Option<Lost>,
     /// The error replies of servers, by the name of the node. The client sends the release to these nodes again.
     pub errors: Vec<(String, ServerError)>,
     report: ReleaseReport,
@@ -418,6 +437,7 @@ impl Release {
         let names = client.names();
         Self {
             verdict,
+            lost: None,
             errors: named(&names, errors),
             report: released.report,
             names,
@@ -429,6 +449,7 @@ impl Release {
     fn unknown(until: Instant, names: AllNames) -> Self {
         Self {
             verdict: Verdict::Unverified { until },
+            lost: None,
             errors: Vec::new(),
             report: ReleaseReport {
                 unknown: NodeSet::first(names.len()),

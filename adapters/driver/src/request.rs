@@ -114,12 +114,12 @@ impl Request {
     /// ```
     ///
     /// # Errors
-    /// The lock was not acquired, or it was lost before the work was done.
+    /// The lock was not acquired, or it was lost before the work was done. If only the release shows the loss, the work has run
+    /// to its end; see [`Release::lost`](crate::Release::lost).
     pub async fn run<F: Future>(self, work: F) -> Result<F::Output, RunError> {
         let guard = self.acquire().await?;
         let done = guard.run(work).await?;
-        guard.release().await;
-        Ok(done)
+        Ok(guard.release().await.lost.map_or(Ok(done), Err)?)
     }
 
     /// The keys of the lock.

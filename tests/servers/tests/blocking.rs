@@ -95,6 +95,25 @@ fn a_leader_that_has_lost_its_lock_leads_again() {
     close(&client, &fleet);
 }
 
+/// A leader that wants to end must not wait for the lead again.
+#[test]
+fn a_loss_that_only_the_release_shows_fails_work_but_ends_a_leader() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let unlock = |guard: &BlockingGuard| drop(client.unlock(guard.key()).unwrap());
+    let run = client.lock("key").run(unlock);
+    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+    let mut terms = 0;
+    let led = client.lead("scheduler", |guard| {
+        terms += 1;
+        if terms == 1 {
+            unlock(guard);
+        }
+        terms
+    });
+    assert_eq!(led.unwrap(), 1);
+}
+
 #[test]
 fn two_of_four_threads_have_a_permit() {
     let fleet = Fleet::start(3);

@@ -14,7 +14,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Holder, JobRun, JobTurn, Request, RestartCheck,
+    AcquireError, Client, Fairness, Holder, JobRun, JobTurn, LostCause, Request, RestartCheck,
+    RunError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore};
 use quorlock_simulation::hosts::Hosts;
@@ -784,6 +785,47 @@ fn a_host_is_told_if_its_key_was_deleted_and_the_job_ran_twice() {
         second.run(async { Ok::<_, Infallible>(()) }).await
     }));
     assert_eq!(run.unwrap(), JobRun::DoneUnmarked(JobRun::Done(())));
+}
+
+/// The work ends before the next renewal, so only the release can show the loss.
+#[test]
+fn work_fails_if_its_key_was_deleted_on_a_quorum() {
+    let lost_cause = |deleted, is_taken: bool| {
+        let world = Hosts::new(3, 0);
+        let [client, other] = [(); 2].map(|()| world.builder().build().unwrap());
+        let run = world.clone().run(client.lock("key").run(async move {
+            world.sleep(Duration::from_secs(1)).await;
+            (0..deleted).for_each(|node| world.delete(node, "key"));
+            if is_taken {
+                let guard = other.lock("key").try_acquire().await.unwrap();
+                drop(guard.detach().unwrap());
+            }
+        }));
+        run.map_err(|error| match error {
+            RunError::Lost(lost) => Some(lost.cause),
+            RunError::Acquire(_) => None,
+        })
+    };
+    assert_eq!(lost_cause(1, false), Ok(()));
+    assert_eq!(lost_cause(2, false), Err(Some(LostCause::KeyMissing)));
+    assert_eq!(lost_cause(3, true), Err(Some(LostCause::Overtaken)));
+}
+
+/// The work has ended in time. An error could make the caller repeat it.
+#[test]
+fn a_key_that_expires_during_the_release_is_no_loss() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let lease = Duration::from_millis(500);
+    let release = world.clone().run(async move {
+        let guard = client.lock("key").ttl(lease).acquire().await.unwrap();
+        world.freeze(0, lease * 3 / 2);
+        guard.release().await
+    });
+    assert_eq!(
+        (release.verdict, release.lost),
+        (Verdict::ExpiredEarlier, None)
+    );
 }
 
 /// The first answers differ, so `inspect` waits for the frozen node. It must give up before the job gives up on `inspect`.
