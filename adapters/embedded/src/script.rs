@@ -353,7 +353,8 @@ fn extend(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.answer((0, 0)));
     }
     for (lock, left) in survey.own {
-        run.lengthen(lock, left)?;
+        let lease = left.max(run.number(2)?).to_string();
+        run.redis(&[b"PEXPIRE", lock, lease.as_bytes()])?;
     }
     Ok(run.granted())
 }

@@ -3,10 +3,11 @@
 -- {1, 0, us}: renewed. {0, 0, us}: some are gone, and no other owner has one.
 -- {-1, pttl, us}: other owners have some; the longest of their leases (-1: one never ends).
 -- A lease is never shortened: an extension that fails on other nodes must not weaken the lock.
+-- A longer lease is written again, because WAIT only counts the replicas of this connection's writes.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]
-local short, missing, longest = {}, false, nil
-for _, key in ipairs(KEYS) do
+local leases, missing, longest = {}, false, nil
+for i, key in ipairs(KEYS) do
   local holder = redis.call('GET', key)
   local left = holder and redis.call('PTTL', key)
   if not holder then
@@ -15,8 +16,8 @@ for _, key in ipairs(KEYS) do
     if not longest or left < 0 or (longest >= 0 and left > longest) then
       longest = left
     end
-  elseif left < tonumber(ARGV[2]) then
-    short[#short + 1] = key
+  else
+    leases[i] = left < tonumber(ARGV[2]) and ARGV[2] or string.format('%.0f', left)
   end
 end
 if longest then
@@ -25,7 +26,7 @@ end
 if missing then
   return {0, 0, us}
 end
-for _, key in ipairs(short) do
-  redis.call('PEXPIRE', key, ARGV[2])
+for i, key in ipairs(KEYS) do
+  redis.call('PEXPIRE', key, leases[i])
 end
 return {1, 0, us}

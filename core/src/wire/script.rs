@@ -57,7 +57,7 @@ pub const ARM: Script = Script {
 
 /// Renews the leases of locks, all of them or none.
 pub const EXTEND: Script = Script {
-    sha: "1a86abd1b3e98d6bb1ace82e956151f649884020",
+    sha: "cbde65a5e1f0060dcc19cfeddd8f22978e6b8132",
     text: include_str!("extend.lua"),
 };
 

@@ -144,6 +144,7 @@ fn subject<'a>(name: &str, arguments: &'a [Bytes]) -> Subject<'a> {
 
 /// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last command of this
 /// connection, also those of other connections. Answers when there are enough, or after `timeout` milliseconds; 0 means no limit.
+/// Redis 7.0 works like this. Redis 8 and Valkey 9 only wait for the connection's own changes.
 pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> CommandResult {
     let replicas = integer(replicas).ok_or(Failure::NOT_AN_INTEGER)?;
     let timeout = integer(timeout).ok_or(Failure::fixed(

@@ -3,11 +3,11 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use quorlock_driver::{AcquireError, Client, Guard, Problem, Replication, RestartCheck};
+use quorlock_driver::{AcquireError, Client, Guard, Problem, Replication, RestartCheck, Ttl};
 use quorlock_resp::Value;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::history::{History, HoldId};
-use quorlock_tests::proxy::{Direction, Link, Proxy};
+use quorlock_tests::proxy::{Cut, Direction, Link, Proxy};
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::{on_each_make, turn};
 
@@ -16,6 +16,7 @@ use crate::{KEY, MAX_TTL, PATIENCE, builder, built};
 on_each_make!(
     a_failover_behind_a_grant,
     a_failover_behind_a_renewal,
+    a_renewal_that_lengthens_nothing_waits_for_the_replica,
     a_replica_that_keeps_up_has_the_lock_when_it_is_granted,
     a_grant_can_require_the_disk,
     a_lock_on_too_few_replicas_is_released,
@@ -201,6 +202,39 @@ fn a_failover_behind_a_renewal(plain: &Options) {
     renewals_around_a_failover(plain, Some(ONE)).assert_exclusive();
     let without = renewals_around_a_failover(plain, None);
     assert_eq!(without.overlaps().len(), 1);
+}
+
+/// Only the primary has the long lease. On Redis 8 and Valkey 9, `WAIT` does not wait on a connection that has written nothing.
+fn a_renewal_that_lengthens_nothing_waits_for_the_replica(plain: &Options) {
+    let _turn = turn::take();
+    let pair = Pair::start(plain);
+    let way = Proxy::start(pair.primary.address());
+    let (short, long) = (Duration::from_secs(3), Duration::from_secs(10));
+    let builder = builder(RestartCheck::Off).max_ttl(Ttl::new(long).unwrap());
+    let url = format!("redis://{}", way.address());
+    let first = built(builder.nodes([url]).unwrap().replicas(ONE));
+    let history = History::new();
+    smol::block_on(async {
+        let lock = first.lock(KEY).ttl(short).auto_extend(false);
+        let held = lock.acquire_within(PATIENCE).await.unwrap();
+        let tenure = record(&history, "first", &held);
+        pair.hold_link();
+        // the long lease begins late, so it ends later than the client expects
+        way.switch(Direction::ToServer, Link::Delay(short / 6));
+        held.extend(long).await.expect_err("no replica has it");
+        way.heal();
+        way.cut(Cut::Reset);
+        smol::Timer::after(short / 6).await;
+        if let Ok(until) = held.extend(short).await {
+            history.extended(tenure, Instant::now(), until);
+        }
+        assert!(held.is_held(), "too late to tell: the machine is too busy");
+        pair.fail_over();
+        let second = client_of(&pair.replica, None);
+        let guard = acquire(&second, PATIENCE).await.unwrap();
+        record(&history, "second", &guard);
+    });
+    history.assert_exclusive();
 }
 
 fn a_grant_can_require_the_disk(plain: &Options) {
