@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
-use quorlock_core::{Conn, Credentials, Endpoint, Output};
+use quorlock_core::{Conn, Credentials, Output};
 
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within, write_all};
@@ -39,7 +39,7 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
 
 /// Ready when the node has moved to another address.
-type Moved = BoxFuture<'static, Endpoint>;
+type Moved = BoxFuture<'static, io::Error>;
 
 /// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
 type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
@@ -147,7 +147,7 @@ impl Transport {
                 None => None,
             };
             let (stream, watch) = target.connect_watched(&runtime, &newest).await?;
-            let moved = watch.map(|watch| watch.moved().boxed());
+            let moved = watch.map(|mut watch| async move { watch.moved().await }.boxed());
             Ok((stream, moved, login))
         };
         self.state = SocketState::Connecting(Box::pin(connecting));
@@ -267,10 +267,9 @@ impl Transport {
             cx.waker().wake_by_ref();
         }
         if let Some(moved) = &mut self.moved
-            && let Poll::Ready(primary) = moved.as_mut().poll(cx)
+            && let Poll::Ready(error) = moved.as_mut().poll(cx)
         {
-            let words = format!("the sentinels report a new primary: {primary}");
-            self.fail(&io::Error::other(words));
+            self.fail(&error);
         }
     }
 

@@ -201,15 +201,16 @@ fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
 }
 
 impl PrimaryWatch {
-    /// Waits until a sentinel names another primary, and returns its address. That counts if the sentinel has a higher epoch, or
-    /// has named our primary before. Any other sentinel has probably missed a failover.
-    pub(crate) async fn moved(mut self) -> Endpoint {
+    /// Waits until a sentinel names another primary, and returns an error that says so. That counts if the sentinel has a higher
+    /// epoch, or has named our primary before. Any other sentinel has probably missed a failover.
+    pub(crate) async fn moved(&mut self) -> io::Error {
         while let Some((place, answer)) = self.answers.next().await {
             let Ok(named) = answer else { continue };
             if named.endpoint == self.primary.endpoint {
                 self.agreeing.insert(place);
             } else if self.agreeing.contains(&place) || named.epoch > self.primary.epoch {
-                return named.endpoint;
+                let primary = named.endpoint;
+                return io::Error::other(format!("the sentinels report a new primary: {primary}"));
             }
         }
         pending().await

@@ -1,8 +1,11 @@
 //! How a node is found: by its address, or through sentinels.
 
 use core::fmt;
+use core::pin::pin;
 use std::io;
 use std::sync::Arc;
+
+use futures_util::future::{Either, select};
 
 use crate::address::{Address, connect};
 use crate::runtime::{Runtime, Stream};
@@ -64,9 +67,15 @@ impl Target {
         match self {
             Self::Fixed(address) => Ok((connect(&**runtime, address).await?, None)),
             Self::Watched(sentinels) => {
-                let watch = sentinels.find(runtime, newest).await?;
+                let mut watch = sentinels.find(runtime, newest).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
-                match connect(&**runtime, &primary).await {
+                // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
+                let connecting = pin!(connect(&**runtime, &primary));
+                let connected = match select(connecting, pin!(watch.moved())).await {
+                    Either::Left((connected, _)) => connected,
+                    Either::Right((moved, _)) => return Err(moved),
+                };
+                match connected {
                     Ok(stream) => Ok((stream, Some(watch))),
                     Err(error) => Err(io::Error::other(format!(
                         "primary {primary}: {error} (sentinel {} has named it)",

@@ -5,6 +5,7 @@
 )]
 
 use core::time::Duration;
+use std::net::TcpStream;
 use std::thread;
 use std::time::Instant;
 
@@ -197,4 +198,30 @@ fn a_sentinel_that_hangs_up_is_quoted() {
         error.to_string().contains("max number of clients")
     };
     assert!((0..30).any(is_quoted));
+}
+
+/// A primary whose host is gone: it neither accepts nor refuses a connection, because its queue of new connections is full.
+fn vanished_primary() -> Server {
+    let primary = Server::start(&Options::new().with_line("tcp-backlog 1"));
+    primary.pause();
+    while TcpStream::connect_timeout(&primary.address(), Duration::from_millis(200)).is_ok() {}
+    primary
+}
+
+#[test]
+fn a_client_follows_a_failover_while_it_connects() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let (old, new) = (vanished_primary(), Server::start(&plain));
+    let sentinel = sentinel_of(&old, 1, &plain);
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    thread::sleep(Duration::from_millis(300));
+    // with this message, another sentinel reports the failover that it has led
+    let (other, port) = ("a".repeat(40), new.port());
+    let hello = format!("127.0.0.1,1,{other},2,orders,127.0.0.1,{port},2");
+    Connection::to(&sentinel).call(&["PUBLISH", "__sentinel__:hello", &hello]);
+    let began = Instant::now();
+    smol::block_on(lock_on(&client, &new));
+    let waited = began.elapsed();
+    assert!(waited < Duration::from_secs(2), "{waited:?}");
 }
