@@ -11,7 +11,7 @@
 //! Source: the documentation of Redis Sentinel, "Guidelines for Redis clients".
 //!
 //! Those guidelines also ask the primary for its `ROLE`. That is not needed here: a replica answers `READONLY` to a lock command,
-//! and then the client asks the sentinel again.
+//! or names its role in the reply to `HELLO`. Then the client asks the sentinel again.
 
 use alloc::boxed::Box;
 use bytes::{Buf, BytesMut};

@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use bytes::BytesMut;
 use quorlock_resp::{Value, encode};
 
+use super::other_server::OtherServer;
 use crate::config::{Credentials, NodeConfig};
 use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
@@ -53,9 +54,8 @@ pub(crate) enum HandshakeProgress {
     /// The server evicts keys by this policy.
     Evicts(Box<str>),
     Failed(ServerError),
+    OtherServer(OtherServer),
     Ready,
-    /// It is a Redis Sentinel.
-    Sentinel,
     Waiting,
 }
 
@@ -71,6 +71,8 @@ pub(crate) struct Identity {
 pub(crate) struct Handshake {
     pub(crate) identity: Identity,
     pub(crate) info: ServerInfo,
+    /// Whether the reply to `HELLO` has called the server a replica.
+    is_replica: bool,
     /// The connection before this one. Commands that it left in the buffers of the server must not be executed after those of
     /// this one.
     previous: Identity,
@@ -102,6 +104,7 @@ impl Handshake {
         Self {
             identity: Identity::default(),
             info: ServerInfo::default(),
+            is_replica: false,
             previous,
             replication,
             steps: VecDeque::from([HandshakeStep::Hello]),
@@ -136,10 +139,11 @@ impl Handshake {
             (HandshakeStep::Hello, None)
                 if field(reply, b"mode").map(text) == Some(b"sentinel") =>
             {
-                return HandshakeProgress::Sentinel;
+                return HandshakeProgress::OtherServer(OtherServer::Sentinel);
             }
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
+                self.is_replica = field(reply, b"role").map(text) == Some(b"replica");
                 self.settle(config, true, out);
             }
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
@@ -157,6 +161,9 @@ impl Handshake {
                 self.identity.run_id = self.info.run_id;
             }
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
+            (HandshakeStep::RaiseScore, None) if self.is_replica => {
+                return HandshakeProgress::OtherServer(OtherServer::WritableReplica);
+            }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
             (HandshakeStep::RaiseScore, Some(error)) if error.message().starts_with("NOPERM") => {
                 self.info.cannot_count = Some(error);

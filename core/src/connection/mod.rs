@@ -262,7 +262,7 @@ impl<T> Session<T> {
                 HandshakeProgress::Waiting => {}
                 HandshakeProgress::Evicts(policy) => break Err(SessionError::Evicts(policy)),
                 HandshakeProgress::Failed(error) => break Err(SessionError::Refused(error)),
-                HandshakeProgress::Sentinel => break Err(OtherServer::Sentinel.into()),
+                HandshakeProgress::OtherServer(server) => break Err(server.into()),
                 HandshakeProgress::Ready => {
                     self.identity = handshake.identity;
                     self.info = core::mem::take(&mut handshake.info);

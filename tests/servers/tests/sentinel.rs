@@ -225,3 +225,32 @@ fn a_client_follows_a_failover_while_it_connects() {
     let waited = began.elapsed();
     assert!(waited < Duration::from_secs(2), "{waited:?}");
 }
+
+mod with_resp3 {
+    use super::a_replica_that_accepts_writes_grants_nothing;
+
+    quorlock_tests::on_each_make!(newest protocol: a_replica_that_accepts_writes_grants_nothing);
+}
+
+/// The old primary is a replica by now, and the only sentinel that the second client reaches has missed that.
+fn a_replica_that_accepts_writes_grants_nothing(plain: &Options) {
+    let _turn = turn::take();
+    let writable = plain.clone().with_line("replica-read-only no");
+    let [old, new] = [(); 2].map(|()| Server::start(&writable));
+    old.follow(&new);
+    let [on_old, on_new] = [(&old, 1), (&new, 2)].map(|(primary, epoch)| {
+        let sentinel = sentinel_of(primary, epoch, &Options::new());
+        let url = format!("redis+sentinel://{}/orders", sentinel.address());
+        (client_of(&url), sentinel)
+    });
+    smol::block_on(async {
+        let first = on_old
+            .0
+            .lock(KEY)
+            .acquire_within(Duration::from_secs(1))
+            .await;
+        let _second = on_new.0.lock(KEY).acquire_within(PATIENCE).await.unwrap();
+        let error = first.unwrap_err();
+        assert!(error.to_string().contains("replica"), "{error}");
+    });
+}
