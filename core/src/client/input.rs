@@ -45,6 +45,7 @@ impl CoreClient {
             cluster: self.cluster.as_ref(),
             replication: self.config.replication,
             granted: &mut link.granted,
+            open_waits: &mut link.open_waits,
             joined: &mut link.joined,
             found: Found::default(),
         };
@@ -52,10 +53,9 @@ impl CoreClient {
             .session
             .receive(now, bytes, |received| reader.take(received));
         let found = reader.found;
-        // `WAITAOF` needs no new stall timer: that of the command before it is still running
-        for _ in 0..found.grants_for_disk {
-            link.session
-                .send(now, NodeRequest::Replicas, &self.replicas);
+        // this needs no new stall timer: that of the command before it is still running
+        if !link.granted.is_empty() && link.open_waits == 0 {
+            link.ask_for_replicas(now, &self.replicas);
         }
         let recovered = link.has_recovered(now, &self.config.timing);
         if let Some(error) = found.unexpected {
@@ -100,6 +100,8 @@ struct Reader<'a> {
     replication: Option<Replication>,
     /// See [`Link::granted`].
     granted: &'a mut VecDeque<(CommandId, Answer)>,
+    /// See [`Link::open_waits`].
+    open_waits: &'a mut u8,
     /// See [`Link::joined`].
     joined: &'a mut VecDeque<CommandId>,
     found: Found,
@@ -108,8 +110,6 @@ struct Reader<'a> {
 /// What the client has to do when everything is read.
 #[derive(Default)]
 struct Found {
-    /// For how many grants the client must still ask whether the replicas have them on disk.
-    grants_for_disk: usize,
     /// The handshake is done.
     ready: bool,
     /// Commands that belong to another node.
@@ -152,12 +152,7 @@ impl Reader<'_> {
                         | Answer::Extend(Ok(ExtendReply::Extended))
                         | Answer::HandOver(Ok((_, AcquireReply::Granted)))
                         | Answer::Repair(Ok(AcquireReply::Granted))),
-                    ) => {
-                        self.granted.push_back((command, answer));
-                        let needs_own_write =
-                            self.replication.is_some_and(Replication::needs_own_write);
-                        self.found.grants_for_disk += usize::from(needs_own_write);
-                    }
+                    ) => self.granted.push_back((command, answer)),
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
                     None => {}
                 }
@@ -249,21 +244,23 @@ impl Reader<'_> {
         }
     }
 
-    /// Completes the answer to a grant with the number of replicas. Other answers were passed on before.
+    /// Completes the answers to all earlier grants with the number of replicas. Other answers were passed on before.
     fn count_replicas(&mut self, value: Value<'_>) {
-        let granted = self.granted.pop_front();
-        let Some(((command, answer), replication)) = granted.zip(self.replication) else {
+        *self.open_waits = self.open_waits.saturating_sub(1);
+        let Some(replication) = self.replication else {
             return;
         };
-        let operation = command.operation;
-        let answer = if let Some(got) = replication.count(value) {
-            replication.judge(answer, got)
-        } else {
-            self.found.unexpected = Some(UnexpectedReply { operation });
-            Answer::none(operation, CommandError::ConnectionLost)
-        };
-        self.locks
-            .handle_answer(self.now, self.node, command, answer);
+        for (command, answer) in self.granted.drain(..) {
+            let operation = command.operation;
+            let answer = if let Some(got) = replication.count(value) {
+                replication.judge(answer, got)
+            } else {
+                self.found.unexpected = Some(UnexpectedReply { operation });
+                Answer::none(operation, CommandError::ConnectionLost)
+            };
+            self.locks
+                .handle_answer(self.now, self.node, command, answer);
+        }
     }
 }
 

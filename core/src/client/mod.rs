@@ -33,6 +33,9 @@ use crate::wire::server_error::ServerError;
 /// Makes a node execute the next command although it does not have the slot yet.
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
+/// The most `WAIT` commands that a node owes at a time. Each one blocks the connection, so further grants share a later one.
+const OPEN_WAITS: u8 = 2;
+
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_JOINED: usize = 32;
 
@@ -617,9 +620,10 @@ impl CoreClient {
             | Operation::Repair
             | Operation::Set => link.session.send(now, request, &self.scratch),
         }
-        if replication.is_some_and(|it| it.is_for(operation) && !it.needs_own_write()) {
-            link.session
-                .send(now, NodeRequest::Replicas, &self.replicas);
+        if replication.is_some_and(|it| it.is_for(operation) && !it.needs_own_write())
+            && link.open_waits < OPEN_WAITS
+        {
+            link.ask_for_replicas(now, &self.replicas);
         }
         if link.session.in_flight() >= self.locks.cx.batch() {
             // `use_room` checks this more exactly
@@ -746,10 +750,13 @@ impl CoreClient {
                         }
                     }
                 }
-                // a grant that waits for this answer does not count
+                // the grants that wait for this answer do not count
                 NodeRequest::Replicas => {
-                    let link = self.links.get_mut(node.index());
-                    if let Some((command, _)) = link.and_then(|link| link.granted.pop_front()) {
+                    let granted = self.links.get_mut(node.index()).map(|link| {
+                        link.open_waits = 0;
+                        core::mem::take(&mut link.granted)
+                    });
+                    for (command, _) in granted.into_iter().flatten() {
                         self.lose_command(node, command);
                     }
                 }

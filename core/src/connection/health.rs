@@ -27,7 +27,7 @@ pub(crate) enum NodeRequest {
     Lock(CommandId),
     /// One command that was sent for this many commands; see [`Link::joined`].
     Joined(Operation, usize),
-    /// The question of how many replicas have the last [`Replicated`](Self::Replicated) command.
+    /// The question of how many replicas have all earlier [`Replicated`](Self::Replicated) commands.
     Replicas,
     /// A command of a lock that counts only if enough replicas have it.
     Replicated(CommandId),
@@ -42,8 +42,10 @@ pub(crate) struct Link {
     pub(crate) conn: Option<Conn>,
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
-    /// Grants that wait for their replicas. The next answers to [`Replicas`](NodeRequest::Replicas) are for them, in this order.
+    /// Grants that wait for their replicas. The next answer to [`Replicas`](NodeRequest::Replicas) is for all of them.
     pub(crate) granted: VecDeque<(CommandId, Answer)>,
+    /// How many [`Replicas`](NodeRequest::Replicas) have no answer yet.
+    pub(crate) open_waits: u8,
     /// Commands that were sent as one. The next answers to [`Joined`](NodeRequest::Joined) are for them, in this order.
     pub(crate) joined: VecDeque<CommandId>,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
@@ -107,11 +109,18 @@ impl Link {
             probed: None,
             phase: LinkPhase::Waiting,
             granted: VecDeque::new(),
+            open_waits: 0,
             joined: VecDeque::new(),
             next_login: None,
             failures: 0,
             ready_since: Instant::NEVER,
         }
+    }
+
+    /// Sends the encoded question of how many replicas have all earlier commands.
+    pub(crate) fn ask_for_replicas(&mut self, now: Instant, question: &[u8]) {
+        self.open_waits += 1;
+        self.session.send(now, NodeRequest::Replicas, question);
     }
 
     /// Whether there is a connection, or an attempt at one.

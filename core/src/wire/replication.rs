@@ -15,7 +15,7 @@ use super::reply::{AcquireReply, Answer, ExtendReply, integer};
 /// How many replicas of each node must have its grants, renewals, repairs and handovers.
 ///
 /// The answer does not say which replicas they are. So a failover to another replica can still lose the lock, unless you require
-/// all replicas. If replicas are slow, each command blocks its connection for up to `timeout`.
+/// all replicas. If replicas are slow, each `WAIT` blocks its connection for up to `timeout`.
 ///
 /// [`CoreClient`](crate::CoreClient) does everything that this needs. If you use [`Locks`](crate::commands::Locks) with your own
 /// Redis client, send [`encode`](Self::encode) directly after each command that [`is_for`](Self::is_for) names, on the same

@@ -83,6 +83,48 @@ fn wait_is_written_together_with_its_command() {
     assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
 }
 
+/// Five locks are requested at once. Two are confirmed. The node has granted the others, and owes the answer to their `WAIT`.
+fn with_a_shared_wait() -> Wire {
+    let mut wire = one();
+    for key in ["a", "b", "c", "d", "e"] {
+        let request = AcquireRequest {
+            keys: Bytes::from(key).into(),
+            ..World::request(Wait::Try)
+        };
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    assert_eq!(wire.sent().matches(WAIT).count(), 2);
+    wire.receive(&[DONE, ":1\r\n", DONE, ":1\r\n", DONE].concat());
+    let events = wire.events();
+    let both = matches!(events[..], [Event::Acquired(_), Event::Acquired(_)]);
+    assert!(both, "{events:?}");
+    assert_eq!(wire.sent(), WAIT);
+    wire.receive(&DONE.repeat(2));
+    assert_eq!((wire.sent(), wire.events()), (String::new(), vec![]));
+    wire
+}
+
+/// Each `WAIT` blocks the connection. With one for each lock, a replica that lags a little would cost all locks.
+#[test]
+fn many_grants_share_one_wait() {
+    for (count, granted) in [(":1\r\n", 3), (":0\r\n", 0)] {
+        let mut wire = with_a_shared_wait();
+        wire.receive(count);
+        let events = wire.events();
+        let grants = events.iter().filter(|it| matches!(it, Event::Acquired(_)));
+        assert_eq!((events.len(), grants.count()), (3, granted), "{events:?}");
+    }
+}
+
+#[test]
+fn all_grants_of_a_wait_fail_with_their_connection() {
+    let mut wire = with_a_shared_wait();
+    wire.break_off("reset");
+    let events = wire.events().into_iter();
+    let failed = events.filter(|it| matches!(it, Event::AcquireFailed(_)));
+    assert_eq!(failed.count(), 3);
+}
+
 #[test]
 fn answers_cut_anywhere_are_read_alike() {
     let replies = [DONE, ":1\r\n"].concat();
@@ -386,15 +428,24 @@ fn waitaof_follows_grants_only() {
     }
     let sent = wire.sent();
     assert!(!sent.contains("WAITAOF"), "{sent}");
-    wire.receive(&[DONE, HELD, DONE].concat());
+    wire.receive(&[DONE, HELD].concat());
     let refused = wire.events();
     assert!(
         matches!(refused[..], [Event::AcquireFailed(_)]),
         "{refused:?}"
     );
-    assert_eq!(wire.sent(), WAITAOF.repeat(2));
+    assert_eq!(wire.sent(), WAITAOF);
+    // the node executes the third acquire before that question
+    wire.receive(DONE);
+    assert_eq!((wire.sent(), wire.events()), (String::new(), vec![]));
     wire.receive("*2\r\n:1\r\n:1\r\n");
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    let granted = wire.events();
+    let both = matches!(granted[..], [Event::Acquired(_), Event::Acquired(_)]);
+    assert!(both, "{granted:?}");
+    attempt(&mut wire);
+    wire.sent();
+    wire.receive(DONE);
+    assert_eq!(wire.sent(), WAITAOF);
     wire.receive("*2\r\n:1\r\n:0\r\n");
     assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
     assert!(wire.sent().contains(script::RELEASE.sha));
