@@ -116,15 +116,19 @@ impl Guard {
         release
     }
 
-    /// The loss that these answers to the release show. After the end of validity, they show none: the key may have expired
-    /// after the work.
+    /// The loss that a renewal has shown, or that these answers to the release show. After the end of validity, they show none:
+    /// the key may have expired after the work.
     fn loss_in(&self, report: ReleaseReport) -> Option<Lost> {
+        let (now, valid_until) = (self.handle.state.now(), self.valid_until());
+        let known = self.state.read(|progress| progress.lost(now));
+        if let Some(cause @ (LostCause::KeyMissing | LostCause::Overtaken)) = known {
+            return Some(Lost { cause, valid_until });
+        }
         let cause = match (report.held_by_other.is_empty(), report.missing.is_empty()) {
             (true, true) => return None,
             (false, true) => LostCause::Overtaken,
             (_, false) => LostCause::KeyMissing,
         };
-        let valid_until = self.valid_until();
         (self.handle.state.runtime.now() < valid_until).then_some(Lost { cause, valid_until })
     }
 

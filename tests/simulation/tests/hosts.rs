@@ -811,6 +811,20 @@ fn work_fails_if_its_key_was_deleted_on_a_quorum() {
     assert_eq!(lost_cause(3, true), Err(Some(LostCause::Overtaken)));
 }
 
+/// A renewal finds that the key is gone, but the holder does not look at its guard.
+#[test]
+fn a_late_release_still_says_that_the_key_was_deleted() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let release = world.clone().run(async move {
+        let guard = client.lock("key").acquire().await.unwrap();
+        world.delete(0, "key");
+        world.sleep(INTERVAL).await;
+        guard.release().await
+    });
+    assert_eq!(release.lost.map(|it| it.cause), Some(LostCause::KeyMissing));
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
