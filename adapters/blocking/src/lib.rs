@@ -320,8 +320,8 @@ impl BlockingJob {
                 }
             }
             Err(error) => {
-                guard.release();
-                JobRun::Failed(error)
+                let lost = guard.release().lost;
+                lost.map_or(Ok(JobRun::Failed(error)), Err)?
             }
         })
     }

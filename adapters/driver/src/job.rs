@@ -196,8 +196,8 @@ impl Job {
                 })
             }
             Err(error) => {
-                guard.release().await;
-                Ok(JobRun::Failed(error))
+                let lost = guard.release().await.lost;
+                Ok(lost.map_or(Ok(JobRun::Failed(error)), Err)?)
             }
         }
     }

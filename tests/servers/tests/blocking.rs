@@ -103,6 +103,11 @@ fn a_loss_that_only_the_release_shows_fails_work_but_ends_a_leader() {
     let unlock = |guard: &BlockingGuard| drop(client.unlock(guard.key()).unwrap());
     let run = client.lock("key").run(unlock);
     assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+    let job = client.job("report").run(|guard| {
+        unlock(guard);
+        Err::<(), _>(())
+    });
+    assert!(matches!(job, Err(RunError::Lost(_))), "{job:?}");
     let mut terms = 0;
     let led = client.lead("scheduler", |guard| {
         terms += 1;

@@ -811,6 +811,18 @@ fn work_fails_if_its_key_was_deleted_on_a_quorum() {
     assert_eq!(lost_cause(3, true), Err(Some(LostCause::Overtaken)));
 }
 
+/// The work may have failed because a second host ran it at the same time.
+#[test]
+fn a_job_that_fails_is_told_that_its_key_was_deleted() {
+    let world = Hosts::new(1, 0);
+    let job = world.builder().build().unwrap().job("report");
+    let run = world.clone().run(job.every(INTERVAL).run(async move {
+        world.delete(0, "report");
+        Err::<(), _>(())
+    }));
+    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+}
+
 /// A renewal finds that the key is gone, but the holder does not look at its guard.
 #[test]
 fn a_late_release_still_says_that_the_key_was_deleted() {
