@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
-use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Release, Verdict};
+use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
@@ -137,7 +137,6 @@ async fn session(
     let held = done.saturating_duration_since(held_since);
     let extensions = guard.parts().iter().map(|part| part.extension().count);
     let extensions: Vec<u64> = extensions.collect();
-    let is_held = guard.is_held();
     let succeeded = matches!(&ended, Ok(Ended { status, lost: None }) if status.success());
     let mut is_unmarked = false;
     let release = match job.filter(|_| succeeded) {
@@ -160,9 +159,7 @@ async fn session(
     if was_lost.is_some() {
         return Ok(Exit::LOST);
     }
-    let gone = |part: &&Part<Release>| part.told.verdict == Verdict::ExpiredEarlier;
-    match release.parts.iter().filter(|_| is_held).find(gone) {
-        // the lease had not ended, so the key was deleted or the nodes have lost it
+    match release.parts.iter().find(|part| part.told.lost.is_some()) {
         Some(Part { keys, .. }) => Err(Failed::new(
             Exit::LOST,
             format_args!(

@@ -1,6 +1,8 @@
 //! The report of a release if some nodes did not have the key any more.
 
+use core::time::Duration;
 use std::fs;
+use std::thread;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Fleet;
@@ -28,6 +30,21 @@ fn a_lock_that_was_gone_expired_earlier() {
     for words in ["too late: it was lost before that", "gone"] {
         assert!(outcome.stderr.contains(words), "{}", outcome.stderr);
     }
+}
+
+/// The command has ended in time, and the server is frozen for longer than the lease.
+#[test]
+fn a_key_that_expires_during_the_release_is_no_loss() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--ttl", "1500ms"], WAITS);
+    marks.wait_for("ready");
+    fleet[0].pause();
+    fs::write(marks.path("done"), "").unwrap();
+    thread::sleep(Duration::from_millis(1_600));
+    fleet[0].resume();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
 
 #[test]
