@@ -98,7 +98,8 @@ async fn session(
     clients.report_nodes(report);
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
-        Some(quorlock_tokio::Job::new(request).at_least(span))
+        let job = quorlock_tokio::Job::new(request).at_least(span);
+        Some(job.wait_while_running(args.wait_for_job()))
     });
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
@@ -197,23 +198,10 @@ async fn acquire(
     let one = |guard| Granted::Lock(MultiGuard::one(guard, began.elapsed()));
     let granted = async {
         if let Some(job) = job {
-            // goes on while another host runs the job, also after a short outage
-            let mut was_contended = false;
-            loop {
-                let error = match job.acquire_within(patience).await {
-                    Ok(JobTurn::DoneElsewhere(again_in)) => {
-                        return Ok(Granted::DoneElsewhere(again_in));
-                    }
-                    Ok(JobTurn::Mine(guard)) => return Ok(one(guard)),
-                    Err(error) => error,
-                };
-                let is_contended = matches!(error, AcquireError::Contended { .. });
-                let goes_on = is_contended || was_contended && !error.is_final();
-                if !goes_on || began.elapsed() >= args.wait_for_job() {
-                    return Err(error);
-                }
-                was_contended = is_contended;
-            }
+            return Ok(match job.acquire_within(patience).await? {
+                JobTurn::DoneElsewhere(again_in) => Granted::DoneElsewhere(again_in),
+                JobTurn::Mine(guard) => one(guard),
+            });
         }
         if let Some(ticket) = &args.ticket
             && let Some(request) = clients.requests().next()

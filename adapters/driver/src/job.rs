@@ -31,6 +31,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Job {
     request: Request,
     done_for: Duration,
+    while_running: Duration,
 }
 
 /// The result of a job.
@@ -148,6 +149,7 @@ impl Job {
         Self {
             request,
             done_for: Duration::ZERO,
+            while_running: Duration::ZERO,
         }
     }
 
@@ -161,6 +163,13 @@ impl Job {
     /// [`Ttl::MAX`], a little under 50 days.
     pub const fn at_least(mut self, span: Duration) -> Self {
         self.done_for = span;
+        self
+    }
+
+    /// Lets [`acquire_within`](Self::acquire_within) wait for its `patience` again and again while another host runs the job,
+    /// until `span` has passed.
+    pub const fn wait_while_running(mut self, span: Duration) -> Self {
+        self.while_running = span;
         self
     }
 
@@ -205,6 +214,9 @@ impl Job {
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well.
     ///
+    /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
+    /// [`wait_while_running`](Self::wait_while_running).
+    ///
     /// # Errors
     /// See [`AcquireError`]. It is [`Unreachable`](AcquireError::Unreachable) if some nodes have the mark of the job, and too few
     /// others answer to know whether the job is done. After [`MayBeDone`](AcquireError::MayBeDone), do not call this again
@@ -226,6 +238,7 @@ impl Job {
         let mut tried = self.try_first(patience).await;
         let is_running = matches!(tried, Err(AcquireError::Contended { .. }));
         let mut doubt = self.running_at(began).filter(|_| is_running);
+        let (mut limit, mut was_contended) = (patience, false);
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
@@ -240,7 +253,15 @@ impl Job {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let waited = self.now().saturating_duration_since(began);
-            let left = patience.saturating_sub(waited);
+            if (limit..self.while_running).contains(&waited) {
+                // the host also goes on after a short outage
+                let is_contended = matches!(refused, AcquireError::Contended { .. });
+                if is_contended || was_contended {
+                    limit = waited.saturating_add(patience);
+                }
+                was_contended = is_contended;
+            }
+            let left = limit.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
                 // without marks, a doubt that has not expired only means that the other host is still running the job
                 if let Some(doubt) = doubt.filter(|_| !refused.is_final())

@@ -854,6 +854,29 @@ fn a_key_that_expires_during_the_release_is_no_loss() {
     );
 }
 
+/// The host is cut off from its second wait until its third. Meanwhile, the other host may end the job, and its mark may expire.
+#[test]
+fn a_host_that_waits_again_still_knows_that_it_may_have_missed_the_mark() {
+    let second = Duration::from_secs(1);
+    let world = Hosts::new(1, 0);
+    let [first, other] = [(); 2].map(|()| world.builder().build().unwrap());
+    let turn = world.clone().run(async move {
+        let guard = first.lock("report").acquire().await.unwrap();
+        let job = other.job("report").every(second * 250);
+        let job = job.wait_while_running(second * 125);
+        let turn = world.spawn(async move { job.acquire_within(second * 60).await });
+        world.sleep(second * 112).await;
+        world.refuse(0, second * 40);
+        world.cut(0);
+        drop(guard);
+        turn.await
+    });
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
+    );
+}
+
 /// The first answers differ, so `inspect` waits for the frozen node. It must give up before the job gives up on `inspect`.
 #[test]
 fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
