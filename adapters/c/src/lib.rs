@@ -4,7 +4,7 @@ use core::slice;
 use core::str::Utf8Error;
 use core::time::Duration;
 
-use quorlock_core::event::LeaseLostCause;
+use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
     NodeConfig, NodeId, Output, Ttl, Wait,
@@ -170,6 +170,10 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
                     | LeaseLostCause::Overtaken => 0,
                 },
                 ..news(What::Lost, it.lock)
+            },
+            Event::Released(it) if it.verdict == Verdict::ExpiredEarlier => COutput {
+                at: 0,
+                ..news(What::Released, it.lock)
             },
             Event::Released(it) => news(What::Released, it.lock),
             Event::Closed(_) => COutput {
@@ -356,6 +360,24 @@ mod tests {
             assert!(matches!(lost.what, What::Lost), "{lost:?}");
             let left = time(lost.at).duration_since(sockets.now());
             assert_eq!(left, Duration::ZERO);
+        }
+    }
+
+    /// The work ends before the next renewal, so only the release can show the loss.
+    #[test]
+    fn a_release_says_that_the_key_was_gone() {
+        for (key, at) in [("a", 0), ("b", NONE)] {
+            let (mut client, mut sockets) = (client(), Sockets::new(1));
+            let lock = acquire(&mut client, b"a");
+            next_event(&mut client, &mut sockets);
+            let other = Conn::from_bits(1 << 32);
+            sockets.connect(other);
+            let delete = format!("*2\r\n$3\r\nDEL\r\n$1\r\n{key}\r\n");
+            sockets.write(other, delete.as_bytes()).unwrap();
+            quorlock_release(&mut client, sockets.now().as_nanos(), lock);
+            let released = next_event(&mut client, &mut sockets);
+            assert!(matches!(released.what, What::Released), "{released:?}");
+            assert_eq!(released.at, at);
         }
     }
 
