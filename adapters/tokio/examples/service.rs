@@ -54,7 +54,9 @@ async fn add(
         Ok(number + 1)
     };
     let changed = guard.run(change).await.map_err(|lost| busy(&lost))?;
-    guard.release().await;
+    if let Some(lost) = guard.release().await.lost {
+        return Err(busy(&lost));
+    }
     Ok(changed.map_err(broken)?.to_string())
 }
 

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_embedded::{Trial, try_loop};
-use quorlock_tests::connection::keys;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::repository::{example, outside_of_cargo, profile};
@@ -326,6 +326,38 @@ fn counter(port: u16, name: &str) -> u64 {
     let (_, text) = ask(port, "GET", "/metrics").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.unwrap().trim().parse().unwrap()
+}
+
+/// The file of the account is a pipe, so the request waits under its lock until the key is deleted.
+#[test]
+fn a_request_fails_if_its_key_was_deleted() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let (port, directory) = (ports::free(), tempfile::tempdir().unwrap());
+    let file = directory.path().join("a");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&file)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut command = Command::new(example("service"));
+    command.arg(port.to_string()).arg(directory.path());
+    let mut replica = command.arg(server.url()).spawn().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(10);
+    while !matches!(ask(port, "GET", "/ready"), Some((200, _))) {
+        assert!(Instant::now() < deadline, "not ready");
+        thread::sleep(Duration::from_millis(20));
+    }
+    let asking = thread::spawn(move || ask(port, "POST", "/accounts/a"));
+    let pipe = fs::File::create(&file).unwrap();
+    Connection::to(&server).call(&["DEL", "account:a"]);
+    drop(pipe);
+    fs::read(&file).unwrap();
+    let answer = asking.join().unwrap();
+    replica.kill().unwrap();
+    replica.wait().unwrap();
+    assert!(matches!(answer, Some((503, _))), "{answer:?}");
 }
 
 #[test]
