@@ -106,6 +106,7 @@ impl BlockingClient {
                 acquired => acquired?,
             };
             let led = guard.run(&mut work);
+            // a leader that wants to end must not wait for the lead again, even if the release shows a loss
             guard.release();
             if let Ok(done) = led {
                 return Ok(done);

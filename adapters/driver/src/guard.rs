@@ -116,8 +116,8 @@ impl Guard {
         release
     }
 
-    /// The loss that a renewal has shown, or that these answers to the release show. After the end of validity, they show none:
-    /// the key may have expired after the work.
+    /// The loss that a renewal has shown, or that these answers to the release show. Answers after the end of validity show
+    /// no loss: the key may have expired after the work.
     fn loss_in(&self, report: ReleaseReport) -> Option<Lost> {
         let (now, valid_until) = (self.handle.state.now(), self.valid_until());
         let known = self.state.read(|progress| progress.lost(now));

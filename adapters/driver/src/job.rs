@@ -166,8 +166,8 @@ impl Job {
         self
     }
 
-    /// Lets [`acquire_within`](Self::acquire_within) wait for its `patience` again and again while another host runs the job,
-    /// until `span` has passed.
+    /// While another host runs the job, [`acquire_within`](Self::acquire_within) starts its `patience` afresh each time that it
+    /// ends. It stops doing so after `span`.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -341,7 +341,7 @@ impl Job {
     /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again until 10 s after the end
     /// of the job.
     pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
-        // otherwise a mark proves nothing: it may be from a second run, or the replicas may lack it
+        // without a verified release, the mark may be from a second run, or the replicas may lack it
         if release.verdict != Verdict::Verified {
             return false;
         }
