@@ -94,8 +94,11 @@ impl Node {
                     Err(failure)
                 }
             };
+            let before = self.replication.written();
             self.count_change();
-            session.seen = self.replication.written();
+            if self.replication.written() != before {
+                session.written = self.replication.written();
+            }
             match outcome {
                 Ok(answer) => answer.encode(output, session.protocol),
                 Err(failure) => encode::error(output, failure.text()),

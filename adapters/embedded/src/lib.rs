@@ -25,6 +25,7 @@
 //! * A request must be an array of bulk strings, and every line must end with CR LF. Inline commands are a protocol error.
 //! * `INFO server` has the additional field `quorlock_first_incarnation`, see [`ServerConfig::first_incarnation`].
 //! * `SUBSCRIBE` needs RESP3.
+//! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
 //!   before.
 //! * `WAIT` never waits for more replicas than the node has. It waits at all only after

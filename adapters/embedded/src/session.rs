@@ -56,8 +56,8 @@ pub(crate) struct Peer {
     pub(crate) protocol: Protocol,
     /// Messages that were not sent yet.
     pub(crate) pushed: BytesMut,
-    /// The node's offset when it last replied to this connection. `WAIT` waits for it.
-    pub(crate) seen: Offset,
+    /// The node's offset after the last write of this connection. `WAIT` waits for it.
+    pub(crate) written: Offset,
     /// The `WAIT` that blocks this connection.
     pub(crate) waiting: Option<PendingWait>,
 }
@@ -75,7 +75,7 @@ impl Peer {
             parser: Parser::default(),
             protocol: Protocol::Resp2,
             pushed: BytesMut::new(),
-            seen: Offset::default(),
+            written: Offset::default(),
             waiting: None,
         }
     }

@@ -131,19 +131,18 @@ fn a_wait_without_a_time_goes_on_until_enough_have_heard() {
     assert_eq!(peer.hear(&mut node, NOW), idle(":1\r\n"));
 }
 
-/// A connection waits for all changes up to its last command, also for those of others. Measured on Redis 7.0.15.
+/// Measured on Redis 8.8 and Valkey 9.1. Redis 7.0 also waits for what a connection has read, so a client must not rely on that.
 #[test]
-fn what_a_connection_has_seen_is_waited_for() {
+fn a_connection_waits_only_for_its_own_writes() {
     let mut node = node(1);
     let (mut one, mut other) = (Peer::of(&mut node), Peer::of(&mut node));
     assert_eq!(one.send(&mut node, NOW, &[SET]), idle("+OK\r\n"));
-    let nothing_seen = other.send(&mut node, NOW, &[WAIT]);
-    assert_eq!(nothing_seen, idle(":1\r\n"));
-    let seen = other.send(&mut node, NOW, &[GET, WAIT]);
-    assert_eq!(seen, waiting("$1\r\nv\r\n"));
+    let only_read = other.send(&mut node, NOW, &[GET, WAIT]);
+    assert_eq!(only_read, idle("$1\r\nv\r\n:1\r\n"));
+    assert_eq!(one.send(&mut node, NOW, &[WAIT]), waiting(""));
     let heard = node.written();
     node.handle_replica_ack(0, heard);
-    assert_eq!(other.hear(&mut node, NOW), idle(":1\r\n"));
+    assert_eq!(one.hear(&mut node, NOW), idle(":1\r\n"));
 
     assert_eq!(other.send(&mut node, NOW, &[SET]), idle("+OK\r\n"));
     assert_eq!(one.send(&mut node, NOW, &[WAIT]), idle(":1\r\n"));

@@ -142,9 +142,8 @@ fn subject<'a>(name: &str, arguments: &'a [Bytes]) -> Subject<'a> {
     }
 }
 
-/// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last command of this
-/// connection, also those of other connections. Answers when there are enough, or after `timeout` milliseconds; 0 means no limit.
-/// Redis 7.0 works like this. Redis 8 and Valkey 9 only wait for the connection's own changes.
+/// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last write of this connection.
+/// Answers when there are enough, or after `timeout` milliseconds; 0 means no limit.
 pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> CommandResult {
     let replicas = integer(replicas).ok_or(Failure::NOT_AN_INTEGER)?;
     let timeout = integer(timeout).ok_or(Failure::fixed(
@@ -153,7 +152,7 @@ pub(super) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> Co
     let timeout = u64::try_from(timeout).map_err(|_| Failure::fixed("ERR timeout is negative"))?;
     let wait = PendingWait {
         replicas: usize::try_from(replicas).unwrap_or(0),
-        offset: call.session.seen,
+        offset: call.session.written,
         until: (timeout > 0).then(|| call.now.after(Duration::from_millis(timeout))),
     };
     if let Some(heard) = call.node.replication.answer(wait, call.now) {
