@@ -23,8 +23,8 @@ local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(ARGV[2])
   if released == 1 and ARGV[5] == '' and not adopts then
-    -- a full server allows SET only in a script that has already written
-    redis.call('DEL', KEYS[1])
+    -- A full server allows SET only in a script that has already written. After DEL, a node whose slot moves would refuse it.
+    redis.call('PEXPIRE', KEYS[1], ARGV[2])
   end
   redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
   if is_shorter then

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "631271e7f5de4ac2fc45b7c83b5610a9c11d5873",
+    sha: "d6b2aa1cd9e0b04fd9150700e8493d593955b55d",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

@@ -32,6 +32,7 @@ on_each_make!(
     the_cluster_is_found_through_any_node,
     a_slot_moves_under_a_hundred_clients,
     a_lock_moves_with_its_slot,
+    a_job_is_marked_while_its_slot_moves,
     a_lock_that_its_replica_confirmed_is_not_lost,
     a_replica_that_has_caught_up_keeps_the_lock,
     a_replica_that_lags_loses_the_lock,
@@ -244,6 +245,23 @@ fn a_lock_moves_with_its_slot(plain: &Options) {
         let guard = rival.lock(key(0)).try_acquire().await.unwrap();
         guard.release().await;
     });
+}
+
+/// The node that gives a slot away refuses a key that a script has just deleted. So the mark must replace the lock in place.
+fn a_job_is_marked_while_its_slot_moves(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    let client = client_of(&cluster[..1]);
+    let slot = slot_of(&cluster[0], &key(0));
+    let from = home_of(slot);
+    let guard = smol::block_on(client.lock(key(0)).acquire_within(PATIENCE)).unwrap();
+    cluster.move_slot(slot, [from, (from + 1) % PRIMARIES], || {
+        let release = smol::block_on(guard.finish(PATIENCE));
+        assert_eq!(release.verdict, Verdict::Verified, "{release}");
+        assert_eq!(keys(&cluster[from]), [key(0)]);
+    });
+    let holder = smol::block_on(client.inspect(key(0))).unwrap().holder;
+    assert!(matches!(holder, Holder::Done(_)), "{holder:?}");
 }
 
 /// Keys of one slot.
