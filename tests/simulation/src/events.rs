@@ -130,7 +130,8 @@ impl World<'_> {
         }
         self.tally.several += u64::from(operation.with.is_some());
         self.note(client, || "acquired".into());
-        if operation.finish != Finish::Keep {
+        // a busy client may ask for a lock only after the faults have ended, and then it must not keep that lock
+        if operation.finish != Finish::Keep || self.plan.is_quiet_at(self.now) {
             self.later(client, lock, operation.hold, Step::Finish);
         }
         if let Some(after) = operation.extend_after {
