@@ -140,6 +140,9 @@ pub struct ExtendFailed {
     pub held_by_other: NodeSet,
     /// Nodes that failed or did not answer.
     pub failed: NodeSet,
+    /// How many renewals have failed in a row, including this one. If the nodes answer with errors, the client tries again
+    /// several times a second.
+    pub in_a_row: u32,
 }
 
 /// See [`Event::Lost`].

@@ -33,6 +33,9 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         Event::Extended(it) => {
             debug!(key = %key(), renewed = %list(it.extended), repaired = %list(it.repaired), "lease renewed");
         }
+        Event::ExtendFailed(it) if it.in_a_row > 1 => {
+            debug!(key = %key(), failed = %list(it.failed), errors = %errors(), "lease still not renewed");
+        }
         Event::ExtendFailed(it) => warn!(
             key = %key(), missing = %list(it.missing), held_by_other = %list(it.held_by_other),
             failed = %list(it.failed), errors = %errors(), "lease not renewed; the lock is held until the log says `lock lost`"

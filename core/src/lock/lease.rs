@@ -625,6 +625,7 @@ impl Lease {
             missing: renewal.missing,
             held_by_other: renewal.held_by_other,
             failed: renewal.failed,
+            in_a_row: self.upkeep.failures,
         }));
     }
 

@@ -345,6 +345,7 @@ mod order_tests {
             missing: NONE,
             held_by_other: NONE,
             failed: NONE,
+            in_a_row: 1,
         };
         let lost = LeaseLost {
             lock,

@@ -9,7 +9,7 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 
-use super::support::{Marks, Running, outcome, quorlock, run_on};
+use super::support::{Marks, Running, outcome, pttl, quorlock, run_on, run_script, wait_until};
 
 pub(crate) fn unix_millis() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -130,6 +130,39 @@ fn logs_come_with_the_verbose_option_or_the_variable() {
     let outcome = outcome(wrong);
     assert_eq!(outcome.code(), 64);
     assert!(outcome.stderr.contains("RUST_LOG"), "{}", outcome.stderr);
+}
+
+/// The client repeats a refused renewal many times a second.
+#[test]
+fn each_outage_gives_one_warning_about_renewals() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--ttl", "3s"], "touch ready; sleep 30");
+    marks.wait_for("ready");
+    let mut admin = Connection::to(&fleet[0]);
+    let refusals = |admin: &mut Connection| {
+        let errors = admin.call(&["INFO", "errorstats"]);
+        let errors = String::from_utf8_lossy(errors.value().as_bytes()?).into_owned();
+        let (_, count) = errors.split_once("NOREPLICAS:count=")?;
+        count.lines().next()?.parse::<u32>().ok()
+    };
+    admin.call(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    wait_until("three refusals", || {
+        refusals(&mut admin).filter(|it| *it >= 3)
+    });
+    admin.call(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    wait_until("a renewal", || {
+        (pttl(&fleet[0], "key") > 2_200).then_some(())
+    });
+    admin.call(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    let warnings = outcome
+        .stderr
+        .lines()
+        .filter(|it| it.contains("lease not renewed"));
+    let has_reason: Vec<_> = warnings.map(|it| it.contains("NOREPLICAS")).collect();
+    assert_eq!(has_reason, [true, true], "{}", outcome.stderr);
 }
 
 #[test]
