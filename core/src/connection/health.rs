@@ -174,9 +174,7 @@ impl Link {
     pub(crate) fn duty(&self, now: Instant, timing: &Timing) -> LinkDuty {
         match self.phase {
             LinkPhase::Connecting => LinkDuty::Disconnect("it took too long to connect"),
-            LinkPhase::Handshake => LinkDuty::Disconnect(
-                "it did not answer in time: does Redis or Valkey listen there, and without TLS?",
-            ),
+            LinkPhase::Handshake => LinkDuty::Disconnect(self.session.explain_timeout()),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
             LinkPhase::Ready | LinkPhase::Stalled => self.health(now, timing),

@@ -42,6 +42,8 @@ pub struct Session<T> {
     /// Whether the socket accepts no more bytes for now.
     is_full: bool,
     ready: bool,
+    /// Whether this connection or an earlier one has completed its handshake.
+    was_ready: bool,
     answered: Instant,
 }
 
@@ -113,6 +115,7 @@ impl<T> Session<T> {
             unwritten: 0,
             is_full: false,
             ready: false,
+            was_ready: false,
             answered: Instant::ORIGIN,
         }
     }
@@ -267,7 +270,7 @@ impl<T> Session<T> {
                     self.identity = handshake.identity;
                     self.info = core::mem::take(&mut handshake.info);
                     self.handshake = None;
-                    self.ready = true;
+                    (self.ready, self.was_ready) = (true, true);
                     on(Received::Ready);
                 }
             }
@@ -349,7 +352,7 @@ impl<T> Session<T> {
     /// such as twemproxy just hang up.
     #[must_use]
     pub fn explain_end(&self, reason: &str) -> Box<str> {
-        if self.has_answered() || self.config.tls {
+        if self.has_answered() || self.was_ready || self.config.tls {
             return reason.into();
         }
         alloc::format!(
@@ -357,6 +360,17 @@ impl<T> Session<T> {
              in the URL. So do proxies such as twemproxy: connect to Redis or Valkey directly"
         )
         .into()
+    }
+
+    /// Why the handshake is not complete at its deadline, for the user.
+    fn explain_timeout(&self) -> &'static str {
+        if self.has_answered() {
+            "the handshake took too long: the server may be slow or far away, or its writes may be paused"
+        } else if self.was_ready {
+            "it did not answer in time"
+        } else {
+            "it did not answer in time: does Redis or Valkey listen there, and without TLS?"
+        }
     }
 
     /// The number of bytes of a reply that is not complete yet.

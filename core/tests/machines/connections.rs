@@ -107,6 +107,33 @@ fn a_server_that_hangs_up_or_is_silent_is_explained() {
     assert!(problem.contains("did not answer in time"), "{problem}");
 }
 
+/// A proxy hangs up while its server restarts, and a server pauses writes during a failover.
+#[test]
+fn a_server_that_has_answered_before_is_not_suspected_of_tls() {
+    let reconnected = || {
+        let mut wire = Wire::ready(config(1));
+        wire.break_off("it closed the connection");
+        wire.to(at(1_000));
+        wire.connect();
+        wire
+    };
+    let problem = |wire: &Wire| wire.client.problem(node(0)).unwrap().to_string();
+
+    let mut proxy = reconnected();
+    proxy.break_off("it was reset");
+    assert_eq!(problem(&proxy), "not connected: it was reset");
+
+    let mut frozen = reconnected();
+    frozen.to(at(60_000));
+    assert_eq!(problem(&frozen), "not connected: it did not answer in time");
+
+    let mut paused = greeting(config(1));
+    paused.receive(HELLO);
+    paused.to(at(60_000));
+    let problem = problem(&paused);
+    assert!(problem.contains("writes may be paused"), "{problem}");
+}
+
 #[test]
 fn a_missing_password_is_reported() {
     // at once, also if the server answers so after an unknown `HELLO`
