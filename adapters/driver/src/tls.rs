@@ -161,8 +161,8 @@ impl Tls {
         match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(stream) => Ok(Box::new(Encrypted(stream))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
-                "the server does not answer in TLS: use redis:// or redis+sentinel:// for a port \
-                 without TLS",
+                "the server does not answer the TLS handshake: it may be frozen or overloaded. If this \
+                 port has no TLS, use redis:// or redis+sentinel://",
             )),
             Err(error) => Err(explained(error)),
         }
