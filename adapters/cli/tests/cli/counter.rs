@@ -10,7 +10,7 @@ use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 
-use super::support::{Marks, Running, assert_empty, run_on};
+use super::support::{Marks, Running, assert_empty, run_on, through};
 
 const PROCESSES: usize = 10;
 
@@ -61,18 +61,9 @@ fn through_the_command_none_is_lost() {
                     "-q", "--wait", "60s", "counter", "--", "sh", "-c", INCREMENT,
                 ],
             );
-            let mut repeated = Command::new("sh");
             let script =
                 format!("i=0; while [ $i -lt {EACH} ]; do \"$@\" || exit; i=$((i + 1)); done");
-            repeated
-                .args(["-c", &script, "sh"])
-                .envs(
-                    once.get_envs()
-                        .filter_map(|(name, value)| Some((name, value?))),
-                )
-                .arg(once.get_program())
-                .args(once.get_args());
-            repeated
+            through(&["sh", "-c", &script, "sh"], &once)
         });
         finish_all(processes);
         println!(

@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Options};
@@ -10,7 +9,7 @@ use quorlock_tests::{ports, turn};
 use rustix::process::Signal;
 
 use super::support::{
-    Marks, Running, assert_empty, named, outcome, pttl, quorlock, run_on, wait_until,
+    Marks, Running, assert_empty, named, outcome, pttl, quorlock, run_on, through, wait_until,
 };
 
 #[test]
@@ -84,29 +83,19 @@ fn the_childs_status_is_known_even_if_the_parent_ignores_its_children() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let inner = run_on(&fleet.urls(), &["key", "--", "sh", "-c", "exit 3"]);
-    let mut command = Command::new("env");
-    command.arg("--ignore-signal=CHLD").arg(inner.get_program());
-    command.args(inner.get_args());
-    let settings = inner.get_envs();
-    command.envs(settings.filter_map(|(name, value)| Some((name, value?))));
-    let outcome = outcome(command);
+    let outcome = outcome(through(&["env", "--ignore-signal=CHLD"], &inner));
     assert_eq!(outcome.code(), 3, "{}", outcome.stderr);
 }
 
 #[test]
 fn too_few_file_descriptors_are_an_error_and_no_panic() {
     for limit in 4..12 {
-        let mut command = std::process::Command::new("sh");
         let script = format!("ulimit -n {limit}; exec \"$@\"");
         let quorlock = run_on(
             &["redis://127.0.0.1:1".to_owned()],
             &["--wait", "0", "key", "--", "true"],
         );
-        command
-            .args(["-c", &script, "sh"])
-            .arg(quorlock.get_program())
-            .args(quorlock.get_args());
-        let outcome = outcome(command);
+        let outcome = outcome(through(&["sh", "-c", &script, "sh"], &quorlock));
         // a longer wait is enough to notice that no node can be reached
         assert!(
             [69, 71].contains(&outcome.code()),

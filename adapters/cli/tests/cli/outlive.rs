@@ -10,7 +10,8 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::{
-    Marks, Running, assert_empty, lives, pttl, run_on, run_script, wait_for_death, wait_until,
+    Marks, Running, assert_empty, lives, pttl, run_on, run_script, through, wait_for_death,
+    wait_until,
 };
 
 #[test]
@@ -133,6 +134,21 @@ fn what_a_command_leaves_running_keeps_the_lock_unless_told_otherwise() {
     }
 }
 
+/// Starts `inner` in a new PID namespace, with these further options of `unshare`. `None` if that is not allowed here.
+fn in_namespace(options: &[&str], inner: &Command) -> Option<Command> {
+    let words = [
+        &["unshare", "--user", "--map-root-user", "--pid", "--fork"],
+        options,
+    ]
+    .concat();
+    let tried = through(&words, &Command::new("true")).output();
+    if !tried.is_ok_and(|it| it.status.success()) {
+        println!("LEFT OUT: namespaces are not allowed here");
+        return None;
+    }
+    Some(through(&words, inner))
+}
+
 /// `quorlock` as the first process of a container becomes the parent of all orphans.
 #[test]
 fn as_the_first_process_it_leaves_no_zombies() {
@@ -144,40 +160,10 @@ fn as_the_first_process_it_leaves_no_zombies() {
         "(sh -c 'sleep 0.1' &); touch ready; while [ ! -e orphan ]; do sleep 0.02; done; sleep 0.5;
         cat /proc/[0-9]*/stat > stats; exit 4";
     let plain = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
-    let mut command = Command::new("unshare");
-    command
-        .args([
-            "--user",
-            "--map-root-user",
-            "--pid",
-            "--fork",
-            "--mount-proc",
-            "--",
-        ])
-        .arg(plain.get_program())
-        .args(plain.get_args())
-        .envs(
-            plain
-                .get_envs()
-                .filter_map(|(name, value)| Some((name, value?))),
-        )
-        .env_remove("RUST_LOG")
-        .current_dir(marks.directory());
-    let allowed = Command::new("unshare")
-        .args([
-            "--user",
-            "--map-root-user",
-            "--pid",
-            "--fork",
-            "--mount-proc",
-            "true",
-        ])
-        .output()
-        .is_ok_and(|tried| tried.status.success());
-    if !allowed {
-        println!("LEFT OUT: namespaces are not allowed here");
+    let Some(mut command) = in_namespace(&["--mount-proc"], &plain) else {
         return;
-    }
+    };
+    command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
     let first = fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).unwrap();

@@ -1,7 +1,6 @@
 //! How `quorlock` passes signals on.
 
 use core::time::Duration;
-use std::process::Command;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
@@ -9,7 +8,7 @@ use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::support::{Marks, Running, assert_empty, quorlock, run_on, run_script, wait_until};
+use super::support::{Marks, Running, assert_empty, run_on, run_script, through, wait_until};
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
 const TRAPS: &str = r"
@@ -174,20 +173,9 @@ fn under_nohup_a_hangup_is_nothing() {
             "touch ready; sleep 1; echo went on",
         ],
     );
-    let mut command = Command::new("sh");
     // without a terminal, `nohup` does not redirect the output
-    command
-        .args(["-c", r#"exec nohup "$@""#, "nohup"])
-        .arg(plain.get_program())
-        .args(plain.get_args());
-    command.envs(
-        quorlock()
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
-    command
-        .env_remove("QUORLOCK_NODES")
-        .current_dir(marks.directory());
+    let mut command = through(&["nohup"], &plain);
+    command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
     running.signal(Signal::HUP);

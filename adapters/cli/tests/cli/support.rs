@@ -38,6 +38,18 @@ pub(crate) fn program(path: &Path) -> Command {
     command
 }
 
+/// Starts `inner` through another program, such as `env`. `words` are that program and its arguments.
+pub(crate) fn through(words: &[&str], inner: &Command) -> Command {
+    let mut command = program(Path::new(words[0]));
+    command
+        .args(&words[1..])
+        .arg(inner.get_program())
+        .args(inner.get_args());
+    let variables = inner.get_envs();
+    command.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    command
+}
+
 /// `quorlock run` with these nodes.
 pub(crate) fn run_on(urls: &[String], arguments: &[&str]) -> Command {
     quorlock_on("run", urls, arguments)
