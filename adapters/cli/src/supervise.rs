@@ -45,7 +45,7 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     /// # Errors
-    /// The system has no process or file descriptor left.
+    /// See [`Keeper::start`].
     pub(crate) fn start() -> io::Result<Self> {
         let signals = Signals::start()?;
         let inbox = signals.inbox().try_clone()?;

@@ -72,8 +72,9 @@ impl Keeper {
     /// Starts a keeper, which waits for its first order. This must run in tokio's event loop.
     ///
     /// # Errors
-    /// The system has no process or file descriptor left.
+    /// The system has no process or file descriptor left, or the keeper could not find the processes of the command.
     pub(crate) fn start() -> io::Result<Self> {
+        tree::check_proc()?;
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let (ours, its) = UnixStream::pair()?;

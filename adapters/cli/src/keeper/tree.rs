@@ -1,6 +1,5 @@
 //! The processes of the command: finds, signals and kills them.
 
-use core::fmt::Display;
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -203,31 +202,39 @@ fn descendants_by_parent() -> Vec<Pid> {
 }
 
 fn parent(of: Pid) -> Option<Pid> {
-    let [_, parent, ..] = numbers(of)?;
+    let [parent, ..] = numbers(of)?;
     parent
 }
 
-/// The process group and the session of this process. `None` if they are not in our PID namespace, or if /proc belongs to another
-/// one.
+/// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.
+pub(super) fn check_proc() -> io::Result<()> {
+    let is_ours = fs::read_link("/proc/self").is_ok_and(|it| it == getpid().to_string());
+    if is_ours || !ADOPTS {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "/proc does not show the processes of this PID namespace: mount /proc here, for example by `unshare --mount-proc`",
+    ))
+}
+
+/// The process group and the session of this process. `None` if they are not in our PID namespace.
 pub(super) fn own_group_and_session() -> [Option<Pid>; 2] {
     if !cfg!(target_os = "linux") {
         return [Some(getpgrp()), getsid(None).ok()];
     }
     // `getpgrp` and `getsid` can't report a group or session outside our PID namespace
-    match numbers("self") {
-        Some([Some(pid), _, group, session]) if pid == getpid() => [group, session],
-        _ => [None, None],
-    }
+    let [_, group, session] = numbers(getpid()).unwrap_or_default();
+    [group, session]
 }
 
-/// The id, the parent, the process group and the session of a process: fields 1 and 4 to 6 of /proc/PID/stat (see proc(5)). Field
-/// 2 is a name, which may contain spaces, parentheses, and bytes that are not UTF-8.
-fn numbers(of: impl Display) -> Option<[Option<Pid>; 4]> {
+/// The parent, the process group and the session of a process: fields 4 to 6 of /proc/PID/stat (see proc(5)). Field 2 is a name,
+/// which may contain spaces, parentheses, and bytes that are not UTF-8.
+fn numbers(of: Pid) -> Option<[Option<Pid>; 3]> {
     let stat = fs::read(format!("/proc/{of}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    let (head, rest) = stat.rsplit_once(')')?;
-    let mut fields = head.split(' ').take(1).chain(rest.split(' ').skip(2));
-    Some([(); 4].map(|()| Pid::from_raw(fields.next()?.parse().ok()?)))
+    let (_, rest) = stat.rsplit_once(')')?;
+    let mut fields = rest.split(' ').skip(2);
+    Some([(); 3].map(|()| Pid::from_raw(fields.next()?.parse().ok()?)))
 }
 
 #[cfg(all(test, target_os = "linux"))]

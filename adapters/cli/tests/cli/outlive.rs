@@ -149,6 +149,19 @@ fn in_namespace(options: &[&str], inner: &Command) -> Option<Command> {
     Some(through(&words, inner))
 }
 
+/// The process ids in such a /proc name other processes, so the command would outlive its lock.
+#[test]
+fn no_command_starts_if_proc_is_from_another_namespace() {
+    let _turn = turn::take();
+    let plain = run_on(&[], &["--embedded", "1", "key", "--", "echo", "started"]);
+    let Some(command) = in_namespace(&[], &plain) else {
+        return;
+    };
+    let outcome = Running::start(command).finish();
+    assert_eq!((outcome.code(), outcome.stdout.as_str()), (71, ""));
+    assert!(outcome.stderr.contains("mount /proc"), "{}", outcome.stderr);
+}
+
 /// `quorlock` as the first process of a container becomes the parent of all orphans.
 #[test]
 fn as_the_first_process_it_leaves_no_zombies() {
