@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::net::UnixStream;
 
+use nix::sys::signal::{SIGCHLD, SigSet};
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
@@ -32,8 +33,8 @@ pub(crate) struct Signals(SignalDelivery<UnixStream, SignalOnly>);
 
 impl Signals {
     /// Starts to catch signals. A signal that is ignored stays ignored, in this process and in those that it starts. So
-    /// after `nohup quorlock run ..`, the command survives a hangup too. The exception is `SIGCHLD`: while it is ignored, the
-    /// kernel does not report how a child has ended.
+    /// after `nohup quorlock run ..`, the command survives a hangup too. A blocked signal stays blocked. The exception is
+    /// `SIGCHLD`: while it is ignored or blocked, this process does not learn that a child has ended.
     ///
     /// # Errors
     /// The process has no file descriptor left.
@@ -45,6 +46,7 @@ impl Signals {
                 || signal.is_some_and(|signal| !LEFT_ALONE.contains(&signal))
                     && !ignored_in(&status, *number)
         });
+        SigSet::from(SIGCHLD).thread_unblock()?;
         let (read, write) = UnixStream::pair()?;
         SignalDelivery::with_pipe(read, write, SignalOnly, taken).map(Self)
     }

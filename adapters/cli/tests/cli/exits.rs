@@ -87,6 +87,16 @@ fn the_childs_status_is_known_even_if_the_parent_ignores_its_children() {
     assert_eq!(outcome.code(), 3, "{}", outcome.stderr);
 }
 
+/// A parent that reads signals by `signalfd` blocks them, and its children inherit that. The first renewal is due after 20 s.
+#[test]
+fn the_end_of_the_command_is_noticed_even_if_the_parent_blocks_signals() {
+    let _turn = turn::take();
+    let options = ["--embedded", "1", "--ttl", "60s", "key", "sleep", "0.2"];
+    let outcome = outcome(through(&["env", "--block-signal"], &run_on(&[], &options)));
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+    assert!(outcome.took.as_secs() < 10, "{:?}", outcome.took);
+}
+
 #[test]
 fn too_few_file_descriptors_are_an_error_and_no_panic() {
     for limit in 4..12 {
