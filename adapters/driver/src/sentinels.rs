@@ -56,7 +56,8 @@ const READS: usize = 64;
 pub struct Sentinels {
     /// The name that the sentinels use for the primary.
     pub name: String,
-    /// The addresses of the sentinels. If they name different primaries with the same epoch, the first one that has answered counts.
+    /// The addresses of the sentinels. If they name different primaries with the same epoch, the one that most of them name counts,
+    /// and then the order.
     pub sentinels: Vec<Address>,
     /// The credentials for the sentinels, if they need any.
     pub credentials: Option<Credentials>,
@@ -145,7 +146,11 @@ impl Sentinels {
         let named = said
             .iter()
             .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?)));
-        let best = named.clone().min_by_key(|(_, it)| Reverse(it.epoch));
+        // `SENTINEL RESET` during a failover can leave a sentinel with the new epoch and the old primary
+        let votes = |primary| named.clone().filter(|(_, it)| *it == primary).count();
+        let best = named
+            .clone()
+            .min_by_key(|(_, it)| Reverse((it.epoch, votes(*it))));
         let Some((named_by, primary)) =
             best.and_then(|(place, it)| Some((self.sentinels.get(place)?, it)))
         else {

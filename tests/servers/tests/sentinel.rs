@@ -105,6 +105,18 @@ fn a_sentinel_that_has_missed_a_failover_is_outvoted(plain: &Options) {
     assert_eq!(smol::block_on(guard.lost()).cause, LostCause::KeyMissing);
 }
 
+/// `SENTINEL RESET` during a failover leaves its leader with the new epoch and the old primary, until the next failover.
+#[test]
+fn the_majority_decides_between_primaries_of_one_epoch() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let sentinels = [&old, &new, &new].map(|primary| sentinel_of(primary, 1, &plain));
+    let [first, second, third] = sentinels.each_ref().map(Server::address);
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
+    smol::block_on(lock_on(&client_of(&url), &new));
+}
+
 /// The new primary lacks the lock, so another client can get it there. The holder must not wait for its next renewal to find out.
 #[test]
 fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
