@@ -1033,8 +1033,13 @@ impl Acquisition {
         if let Some(round) = round {
             return (Some(self.failure(cx, &round)), self.problems(cx, &round));
         }
-        let voters = cx.group(&self.request.keys, cx.nodes.granting).voters;
-        let busy = voters.intersection(cx.busy).iter();
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let unusable = group.voters.difference(cx.nodes.granting);
+        if !group.suffices_without(unusable) {
+            let problems = cx.nodes.problems(unusable, cx.now).collect();
+            return (Some(AcquireFailure::Unreachable), problems);
+        }
+        let busy = group.voters.intersection(cx.busy).iter();
         (None, busy.map(|node| (node, Problem::Overloaded)).collect())
     }
 

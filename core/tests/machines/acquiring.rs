@@ -335,6 +335,24 @@ fn a_first_round_just_before_the_deadline_does_not_blame_the_nodes() {
     );
 }
 
+/// Only the first waiter asks the nodes. The second one gets its turn when its time is over.
+#[test]
+fn all_waiters_of_a_key_name_the_node_that_is_down() {
+    let mut world = World::new(1);
+    world.down(0);
+    for _ in 0..3 {
+        world.acquire(Wait::Until(at(100)));
+    }
+    world.now = at(100);
+    for _ in 0..3 {
+        world.set.handle_timeout(world.now);
+        let failed = failure(world.event());
+        assert_eq!(failed.reason, AcquireFailure::Unreachable);
+        let gone = Problem::Disconnected("gone".into());
+        assert_eq!(failed.problems, [(node(0), gone)]);
+    }
+}
+
 #[test]
 fn locks_are_limited_and_so_are_releases_on_their_way() {
     let mut config = config(1);
