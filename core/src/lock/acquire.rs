@@ -28,6 +28,7 @@ use super::context::{Context, Validity};
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::lease::Lease;
+use super::refusals::Refusals;
 use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote, quorum_free_at};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
@@ -792,6 +793,10 @@ impl Acquisition {
         history.contention.learn(Decision::Lost);
         history.slow = NodeSet::EMPTY;
         history.last_round = Some(round);
+        history.outages = Refusals::NONE;
+        for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
+            history.outages.note(node, cx.now, problem);
+        }
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
         let can_wait_for_message = !round.refused.is_empty() && !adopts;
         if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
@@ -1013,8 +1018,13 @@ impl Acquisition {
         }
         let without = round.refused.union(round.failed).iter();
         let problem = |node| {
-            // a node that lost its connection and is back may have given a reason before
-            let earlier = || Some(self.history().refusals.of(node)?.problem.clone());
+            // The node may vote again by now. An error of its server explains more than the outage that has followed.
+            let history = self.history();
+            let error = history
+                .refusals
+                .of(node)
+                .filter(|it| matches!(it.problem, Problem::Server(_)));
+            let earlier = || Some(error.or_else(|| history.outages.of(node))?.problem.clone());
             let problem = self.problem_in(cx, round, node).or_else(earlier);
             Some((node, problem?))
         };

@@ -13,6 +13,8 @@ pub(crate) struct History {
     /// The last lost round.
     pub(super) last_round: Option<Round>,
     pub(super) refusals: Refusals,
+    /// Why nodes could not vote in the last lost round.
+    pub(super) outages: Refusals,
     /// The last grant of each node that too few replicas got.
     pub(super) unreplicated: Refusals,
     pub(super) former_owner: FormerOwner,
@@ -29,6 +31,7 @@ impl History {
         contention: Contention::NONE,
         last_round: None,
         refusals: Refusals::NONE,
+        outages: Refusals::NONE,
         unreplicated: Refusals::NONE,
         former_owner: FormerOwner::NONE,
         highest_counter: None,

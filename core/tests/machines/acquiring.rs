@@ -353,6 +353,26 @@ fn all_waiters_of_a_key_name_the_node_that_is_down() {
     }
 }
 
+/// The node is back just before the deadline. What it has said before its outage is not the reason.
+#[test]
+fn a_waiter_names_an_outage_that_has_just_ended() {
+    let mut world = World::new(1);
+    world.acquire(Wait::Until(at(500)));
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, held(50));
+    world.down(0);
+    // a round without nodes
+    world.now = at(400);
+    world.set.handle_timeout(world.now);
+    world.ready(0);
+    world.now = at(500);
+    world.set.handle_timeout(world.now);
+    let failed = failure(world.event());
+    assert_eq!(failed.reason, AcquireFailure::Unreachable);
+    let gone = Problem::Disconnected("gone".into());
+    assert_eq!(failed.problems, [(node(0), gone)]);
+}
+
 #[test]
 fn locks_are_limited_and_so_are_releases_on_their_way() {
     let mut config = config(1);
