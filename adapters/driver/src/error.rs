@@ -76,7 +76,7 @@ pub enum AcquireError {
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key
-        /// has no expiry.
+        /// has no expiry, or if a node has only refused the fencing token.
         free_in: Option<Duration>,
         /// The request and the answers of the nodes.
         refusal: Refusal,
@@ -258,6 +258,13 @@ impl Refusal {
             Some(span) => format!(
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
+            None if self
+                .problems
+                .iter()
+                .any(|(_, it)| *it == Problem::TokenTooLow) =>
+            {
+                format!("{client} client was faster")
+            }
             None => format!("{client} client holds it without a time limit"),
         }
     }
@@ -399,6 +406,29 @@ mod tests {
         for free_in in [None, Some(Duration::from_secs(3))] {
             let text = refusal.why_contended(free_in);
             assert!(text.starts_with("this client holds it"), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_key_without_expiry_has_no_time_limit() {
+        for (problem, has_no_limit) in [(Problem::Held(None), true), (Problem::TokenTooLow, false)]
+        {
+            let refusal = Refusal {
+                keys: Keys::new(["a"]).unwrap(),
+                shard: None,
+                waited: Duration::ZERO,
+                needed: 1,
+                nodes: 1,
+                problems: Box::new([("a:1".to_owned(), problem)]),
+                held_here: false,
+                had_ticket: false,
+            };
+            let text = refusal.why_contended(None);
+            assert_eq!(
+                text.contains("without a time limit"),
+                has_no_limit,
+                "{text}"
+            );
         }
     }
 }
