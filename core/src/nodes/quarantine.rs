@@ -75,7 +75,7 @@ impl fmt::Display for QuarantineCause {
                 "its clock jumped forward by {by:.1?}, as seen from this client's clock"
             ),
             Self::NotArmed => {
-                f.write_str("it is not armed, or was armed before its server was last started")
+                f.write_str("it is not armed: it is new, or was restarted, flushed or promoted")
             }
             Self::Replaced(ago) => write!(
                 f,
