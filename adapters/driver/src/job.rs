@@ -41,8 +41,8 @@ pub enum JobRun<T, E> {
     Done(T),
     /// Another host has done it. The job may run again after this time.
     DoneElsewhere(Duration),
-    /// It ran here and succeeded, but too few nodes have recorded that while the lock was held. So another host may run it again,
-    /// or may have done so already.
+    /// It ran here and succeeded, but too few nodes have recorded that while the lock was held, or this host could not check
+    /// it. So another host may run it again, or may have done so already.
     DoneUnmarked(T),
     /// It ran here and failed. Another host may try it again.
     Failed(E),
