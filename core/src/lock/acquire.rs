@@ -42,7 +42,6 @@ use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
-use crate::wire::server_error::ErrorKind;
 
 /// The most rounds in a row that the client repeats at once because only its token was too low. Usually one repeat is enough. It
 /// takes more if other clients take and release the lock at the same time.
@@ -581,13 +580,11 @@ impl Acquisition {
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
-            // the node has not executed a command that it refuses permanently
-            Err(CommandError::Refused(error)) => match error.kind() {
-                ErrorKind::Permanent => (Vote::Declined, Problem::Server(error)),
-                ErrorKind::NoScript | ErrorKind::Transient => {
-                    (Vote::Failed, Problem::Server(error))
-                }
-            },
+            // the node needs no release, and might refuse that again and again
+            Err(CommandError::Refused(error)) if error.precedes_execution() => {
+                (Vote::Declined, Problem::Server(error))
+            }
+            Err(CommandError::Refused(error)) => (Vote::Failed, Problem::Server(error)),
         };
         self.history_mut().refusals.note(node, cx.now, problem);
         vote

@@ -91,7 +91,9 @@ impl Acquisition {
         last.count(node, Vote::Refused);
         let (mut plan, last) = (*plan, *last);
         let may_hold = last.may_hold().difference(plan.held_on);
-        if self.request.adopts.is_some() && may_hold.is_empty() {
+        // nodes that have failed may still have the detached lock
+        let is_outage = !last.group.suffices_without(last.failed);
+        if self.request.adopts.is_some() && may_hold.is_empty() && !is_outage {
             // another client has adopted the lock
             let reason = self.failure(cx, &last);
             return self.fail(cx, &last, reason);

@@ -98,6 +98,14 @@ impl ServerError {
         self.message.contains(READ_ONLY)
     }
 
+    /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a
+    /// proxy that has passed the command on.
+    pub(crate) fn precedes_execution(&self) -> bool {
+        let code = self.message.split(' ').next();
+        self.kind == ErrorKind::Permanent
+            || matches!(code, Some("BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN"))
+    }
+
     /// The words of the server, at most 256 bytes.
     #[must_use]
     pub fn message(&self) -> &str {

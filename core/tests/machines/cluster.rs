@@ -799,3 +799,29 @@ fn a_renewal_reaches_a_node_that_imports_its_first_slot() {
     world.receive("b", &World::ask("c"));
     assert!(world.sent("c").contains(script::EXTEND.sha));
 }
+
+/// Answers each script with `error` for this many seconds. Returns how many scripts the client has sent in the last one.
+fn scripts_refused_with(world: &mut World, error: &str, seconds: u64) -> usize {
+    let mut scripts = 0;
+    for millis in (1_000..(seconds + 1) * 1_000).step_by(10) {
+        world.to(millis);
+        for command in commands(world.sent("b").as_bytes()) {
+            assert_eq!(command[0], "EVALSHA");
+            scripts += usize::from(millis >= seconds * 1_000);
+            world.receive("b", &format!("-{error}\r\n"));
+        }
+    }
+    scripts
+}
+
+/// A release would get the same error, and each one would be repeated for more than a minute.
+#[test]
+fn a_round_that_the_node_has_not_executed_needs_no_release() {
+    for error in ["TRYAGAIN", "CLUSTERDOWN", "BUSY", "LOADING"] {
+        let mut world = World::fair_halves();
+        world.acquire("foo", Wait::Forever);
+        let scripts = scripts_refused_with(&mut world, error, 10);
+        // 100 to 200 ms between two rounds
+        assert!((4..=10).contains(&scripts), "{error}: {scripts} scripts");
+    }
+}

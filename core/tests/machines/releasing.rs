@@ -818,6 +818,17 @@ fn a_client_that_gives_up_leaves_the_lock_to_the_other_one() {
     assert_eq!((back.to, back.owner), (nodes(&[2]), other));
 }
 
+/// The busy nodes are a quorum, and may still have the detached lock.
+#[test]
+fn an_adoption_outlasts_busy_nodes_although_another_one_refuses_late() {
+    let mut world = World::new(3);
+    let (_, command) = adopt(&mut world, other_owner());
+    world.answer(0, &command, failed("BUSY a script is running"));
+    world.answer(1, &command, failed("BUSY a script is running"));
+    world.answer(2, &command, both(Said::Missing, Said::HeldByOther(None)));
+    world.no_event();
+}
+
 /// Two clients have some of the nodes each, and no node sends a message when the other client gives them back.
 #[test]
 fn an_adopting_client_waits_for_no_message() {
