@@ -269,6 +269,8 @@ impl PendingRelease {
                     self.unsent.insert(node);
                     return true;
                 }
+                // the place in the queue has ended by itself
+                ErrorKind::Transient if self.is_of_waiter() && self.keys_end <= now => {}
                 ErrorKind::NoScript | ErrorKind::Transient => {
                     self.reloaded.remove(node);
                     self.retry(node, now + RETRY);
@@ -359,6 +361,12 @@ impl PendingRelease {
         );
         release.queue = Some(places.queue);
         Some(release)
+    }
+
+    /// Whether [`of_waiter`](Self::of_waiter) has made this release, so that it has no key to delete.
+    fn is_of_waiter(&self) -> bool {
+        let waiter = self.queue.and_then(|queue| queue.waiter);
+        waiter.is_some_and(|waiter| waiter.name() == self.owner)
     }
 
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.

@@ -825,3 +825,21 @@ fn a_round_that_the_node_has_not_executed_needs_no_release() {
         assert!((4..=10).contains(&scripts), "{error}: {scripts} scripts");
     }
 }
+
+/// The place ends by itself after a second. A caller that asks again and again must not leave more and more releases behind.
+#[test]
+fn a_waiter_that_gave_up_tries_to_leave_the_queue_until_its_place_ends() {
+    for (seconds, expected) in [(1, 10), (3, 0)] {
+        let mut world = World::fair_halves();
+        // the client learns the time of the server, which the name of a waiter needs
+        world.acquire("{foo}1", Wait::Try);
+        world.sent("b");
+        world.receive("b", DONE);
+        let lock = world.acquire("foo", Wait::Forever);
+        world.sent("b");
+        world.receive("b", "-TRYAGAIN\r\n");
+        world.client.cancel(world.now, lock);
+        let scripts = scripts_refused_with(&mut world, "TRYAGAIN", seconds);
+        assert_eq!(scripts, expected, "in second {seconds}");
+    }
+}
