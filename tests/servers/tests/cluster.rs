@@ -36,6 +36,7 @@ on_each_make!(
     a_lock_that_its_replica_confirmed_is_not_lost,
     a_replica_that_has_caught_up_keeps_the_lock,
     a_replica_that_lags_loses_the_lock,
+    only_a_replica_of_valkey_knows_that_a_key_has_moved,
     a_release_reaches_its_waiter_through_the_node_of_the_slot,
     a_waiter_follows_the_slot
 );
@@ -370,6 +371,30 @@ fn a_lock_that_its_replica_confirmed_is_not_lost(plain: &Options) {
     let history = lag_and_fail_over(plain, Some(Replication::new(1)));
     history.assert_exclusive();
     assert_eq!(history.len(), 1);
+}
+
+/// The replica of the old node takes over while a slot moves. On Redis, two clients then hold the lock in spite of `WAIT`.
+fn only_a_replica_of_valkey_knows_that_a_key_has_moved(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    let [primary, replica] = home(&cluster);
+    let confirmed = || {
+        let builder = builder().cluster([cluster[0].url()]).unwrap();
+        built(builder.replicas(Replication::new(1)))
+    };
+    let holder = confirmed();
+    let guard = held(&holder);
+    let slot = slot_of(&cluster[0], KEY);
+    let places = [primary, (primary + 1) % PRIMARIES];
+    cluster.begin_move(slot, places);
+    cluster.move_keys(slot, places);
+    cluster.fail_over(replica);
+    let rival = confirmed();
+    let second = smol::block_on(rival.lock(KEY).acquire_within(SOON));
+    assert!(guard.is_held());
+    let info = Connection::to(&cluster[replica]).call(&["INFO", "server"]);
+    let is_valkey = String::from_utf8_lossy(info.bytes()).contains("valkey_version");
+    assert_eq!(second.is_err(), is_valkey, "{second:?}");
 }
 
 // --- Waiters ---

@@ -129,14 +129,27 @@ impl Cluster {
     /// Moves a slot with its keys from one primary to another, as `redis-cli --cluster reshard` does. Calls `while_moving` after
     /// the move has begun, before it moves the keys.
     pub fn move_slot(&self, slot: u16, [from, to]: [usize; 2], while_moving: impl FnOnce()) {
-        let slot = slot.to_string();
-        let [source, target] = [from, to].map(|place| &self[place]);
-        let [from_id, to_id] = [source, target].map(node_id);
-        let [mut source, mut receiver] = [source, target].map(Connection::to);
-        receiver.order(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id]);
-        source.order(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id]);
+        self.begin_move(slot, [from, to]);
         while_moving();
-        let port = target.port().to_string();
+        self.move_keys(slot, [from, to]);
+        let (slot, to_id) = (slot.to_string(), node_id(&self[to]));
+        for place in [to, from] {
+            Connection::to(&self[place]).order(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);
+        }
+    }
+
+    /// The first step of [`move_slot`](Self::move_slot): tells both primaries that the slot moves.
+    pub fn begin_move(&self, slot: u16, [from, to]: [usize; 2]) {
+        for (place, state, other) in [(to, "IMPORTING", from), (from, "MIGRATING", to)] {
+            let (slot, other) = (slot.to_string(), node_id(&self[other]));
+            Connection::to(&self[place]).order(&["CLUSTER", "SETSLOT", &slot, state, &other]);
+        }
+    }
+
+    /// The second step: moves all keys of the slot. The slot still belongs to the old primary.
+    pub fn move_keys(&self, slot: u16, [from, to]: [usize; 2]) {
+        let (slot, port) = (slot.to_string(), self[to].port().to_string());
+        let mut source = Connection::to(&self[from]);
         loop {
             let keys = source.call(&["CLUSTER", "GETKEYSINSLOT", &slot, "100"]);
             let Value::Array(keys) = keys.value() else {
@@ -163,9 +176,6 @@ impl Cluster {
                 moved.value()
             );
         }
-        for connection in [&mut receiver, &mut source] {
-            connection.order(&["CLUSTER", "SETSLOT", &slot, "NODE", &to_id]);
-        }
     }
 
     /// Disconnects the replica of a primary and keeps it out. New clients can't connect either, but open connections stay.
@@ -174,6 +184,17 @@ impl Cluster {
         connection.order(&["CONFIG", "SET", "requirepass", "silence"]);
         let killed = connection.call(&["CLIENT", "KILL", "TYPE", "replica"]);
         assert_eq!(killed.value(), Value::Integer(1));
+    }
+
+    /// A planned failover: the replica and its primary change places.
+    pub fn fail_over(&self, replica: usize) {
+        // a primary votes only for a node that it knows as a replica
+        await_that("each node knows the replicas", || {
+            let replicas = |server| text(server, "NODES").matches("slave").count();
+            self.iter().all(|server| replicas(server) == PRIMARIES)
+        });
+        Connection::to(&self[replica]).order(&["CLUSTER", "FAILOVER"]);
+        self.await_promotion(replica);
     }
 
     /// Waits until a replica has become a primary and the cluster serves all slots again.
