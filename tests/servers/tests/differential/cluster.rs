@@ -1,12 +1,23 @@
 //! Embedded nodes that know the same about their cluster as real nodes give the same replies.
 
+use core::time::Duration;
+use std::path::Path;
+
 use bytes::{Bytes, BytesMut};
+use quorlock_core::server::script::{
+    ACQUIRE, ACQUIRE_FAIR, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
+};
 use quorlock_core::{Endpoint, server::HashSlot};
 use quorlock_embedded::{ClusterView, ConnectionId, Node, ServerConfig, ServerTime};
 use quorlock_resp::encode;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of};
-use quorlock_tests::turn;
+use quorlock_tests::skew::Skew;
+use quorlock_tests::{on_each_make, turn};
+
+use crate::scripts::SCRIPTS;
+
+on_each_make!(newest protocol: scripts_do_the_same_while_their_slot_moves);
 
 /// The keys that move. Both are in one slot.
 const TAG: &str = "foo";
@@ -71,15 +82,18 @@ impl Pair {
     }
 
     fn agree(&mut self, question: &str) {
-        let words: Vec<&str> = question.split(' ').collect();
-        let real = self.real.call(&words);
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        self.agree_on(&question.split(' ').collect::<Vec<_>>());
+    }
+
+    fn agree_on(&mut self, question: &[&str]) {
+        let real = self.real.call(question);
+        let words: Vec<&[u8]> = question.iter().map(|word| word.as_bytes()).collect();
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         encode::command(&mut input, &words);
         self.twin
             .handle_input(NOW, self.connection, &mut input, &mut output);
         let told = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        assert_eq!(told(&output), told(real.bytes()), "{question}");
+        assert_eq!(told(&output), told(real.bytes()), "{question:?}");
     }
 
     fn learn(&mut self, change: impl FnOnce(&mut ClusterView)) {
@@ -125,5 +139,111 @@ fn embedded_nodes_redirect_like_real_ones() {
         for question in QUESTIONS {
             pair.agree(question);
         }
+    }
+}
+
+/// Calls of the scripts: the number of keys, the keys and the arguments. `@` begins a key, and `-` is an empty argument.
+const CALLS: [(Script, &str); 17] = [
+    (ACQUIRE, "1 @lock we 900 0 - - 0 c"),
+    (ACQUIRE, "2 @lock @tokens we 900 0 - 2 0 c"),
+    (ACQUIRE, "2 @lock @other we 900 0 - - 0 c d"),
+    (ACQUIRE_FAIR, "2 @lock @queue we 900 0 - - 0 c FIRST 50"),
+    (
+        ACQUIRE_FAIR,
+        "3 @lock @queue @tokens we 900 0 - 2 0 c LAST 50",
+    ),
+    (EXTEND, "1 @lock we 900"),
+    (EXTEND, "2 @lock @other we 900"),
+    (HANDOVER, "1 @lock next 100 0 - - 0 c we 0 @free sharded"),
+    (HANDOVER, "1 @lock next 900 0 - - 0 c we 1 @free sharded"),
+    (HANDOVER, "1 @lock we 900 0 - - 0 c former 0 @free sharded"),
+    (
+        HANDOVER,
+        "2 @lock @tokens next 900 0 - 2 0 c we 0 @free sharded",
+    ),
+    (
+        HANDOVER,
+        "2 @lock @tokens next 900 0 - 1 0 c we 0 @free sharded",
+    ),
+    (INSPECT, "1 @lock"),
+    (RELEASE, "1 @lock we @free sharded"),
+    (RELEASE, "2 @lock @other we we @free @free sharded"),
+    (RELEASE_FAIR, "2 @lock @queue we WAITING - 0 @free sharded"),
+    (RELEASE_FAIR, "2 @lock @queue we - LAST 50 @free sharded"),
+];
+
+/// Each call runs after each subset of these commands.
+const WRITES: [&str; 5] = [
+    "SET @lock they PX 500",
+    "SET @lock we PX 500",
+    "SET @other we PX 500",
+    "SET @queue PLACE PX 500",
+    "ZADD @tokens 1 c",
+];
+
+const READS: [&str; 6] = [
+    "GET @lock",
+    "PTTL @lock",
+    "GET @other",
+    "PTTL @other",
+    "GET @queue",
+    "ZSCORE @tokens c",
+];
+
+/// The command in full. Each case has keys of its own.
+fn spelled(command: &str, case: usize) -> String {
+    let word = |word: &str| match word {
+        "-" => String::new(),
+        "FIRST" => "1".repeat(66),
+        "WAITING" => "2".repeat(66),
+        "PLACE" => "2".repeat(66) + ":9000000000000000",
+        "LAST" => "3".repeat(66),
+        _ => word.replace('@', &format!("{{{TAG}}}{case}")),
+    };
+    let words: Vec<String> = command.split(' ').map(word).collect();
+    words.join(" ")
+}
+
+/// A node checks each command of a script again, so a script may stop half way if it has deleted one of its keys.
+fn scripts_do_the_same_while_their_slot_moves(plain: &Options) {
+    let _turn = turn::take();
+    let skew = Skew::build(Path::new(env!("CARGO_TARGET_TMPDIR")));
+    let cluster = Cluster::start(&skew.steer(plain.clone()));
+    skew.freeze(Duration::from_micros(NOW.as_micros()));
+    let slot = HashSlot::of(TAG.as_bytes());
+    let from = home_of(slot.number());
+    let to = (from + 1) % PRIMARIES;
+    let [mut source, mut target] = [from, to].map(|place| Pair::of(&cluster, place));
+    let cases = 0..CALLS.len() << WRITES.len();
+    let write = |pair: &mut Pair, case: usize| {
+        for (bit, write) in WRITES.iter().enumerate() {
+            if case >> bit & 1 == 1 {
+                pair.agree("ASKING");
+                pair.agree(&spelled(write, case));
+            }
+        }
+    };
+    let run = |pair: &mut Pair, case: usize| {
+        let (script, call) = CALLS[case >> WRITES.len()];
+        let call = format!("EVALSHA {} {call}", script.sha);
+        for command in [call.as_str()].iter().chain(&READS) {
+            pair.agree("ASKING");
+            pair.agree(&spelled(command, case));
+        }
+    };
+    for script in SCRIPTS {
+        source.agree_on(&["SCRIPT", "LOAD", script.text]);
+        target.agree_on(&["SCRIPT", "LOAD", script.text]);
+    }
+    for case in cases.clone() {
+        write(&mut source, case);
+    }
+    source.learn(|view| view.send(slot, endpoint(&cluster[to])));
+    target.learn(|view| view.expect(slot));
+    cluster.begin_move(slot.number(), [from, to]);
+    for case in cases {
+        run(&mut source, case);
+        write(&mut target, case);
+        run(&mut target, case);
     }
 }
