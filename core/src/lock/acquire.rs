@@ -212,6 +212,11 @@ impl Acquisition {
         self.request.keys.are_several() && self.waits_in_client()
     }
 
+    /// Whether it has lost a round, or has the history of a lock before it that has.
+    pub(crate) fn has_lost_round(&self) -> bool {
+        self.history().last_round.is_some()
+    }
+
     /// Whether the last lost round has met a client that asked at about the same time.
     pub(crate) fn has_met_rival(&self) -> bool {
         let last = self.history().last_round;
@@ -288,6 +293,13 @@ impl Acquisition {
             Wait::Try => self.ask_nodes_until(cx, plan.at),
             Wait::Forever | Wait::Until(_) => self.start_round(cx),
         }
+    }
+
+    /// Whether the lock would give up before a new round can end. The last round may have met an outage that is over, so this
+    /// holds only in the last fifth of its time.
+    pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
+        let waited = cx.now.duration_since(self.requested);
+        self.request.wait.deadline() <= cx.now + (cx.round_took * 2).min(waited / 4)
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.

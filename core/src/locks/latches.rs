@@ -68,8 +68,13 @@ impl Latches {
         let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
         // A rival needs the nodes that a lost round gives back. If the next sleeper took them at once, no client might ever win.
         let pauses = reserves || found.acquisition.is_some_and(Acquisition::has_met_rival);
-        while let Some((_, next)) = keys.iter().filter_map(|key| self.next(key)).min() {
-            if self.take(locks, next, reserves) || reserves {
+        // If requests come faster than they are served, the oldest sleeper is always about to give up, and no round would win.
+        let gives_up = found.acquisition.is_some_and(|it| it.is_out_of_time(cx));
+        while let Some((since, next, key)) = keys.iter().filter_map(|key| self.next(key)).min() {
+            let sleeper = locks.get(next).acquisition;
+            if gives_up && sleeper.is_some_and(|it| it.is_out_of_time(cx)) {
+                self.sleepers.remove(&(key.clone(), since, next));
+            } else if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
                 locks.acquiring(next, |lock| lock.pause_until(at));
             }
@@ -77,9 +82,9 @@ impl Latches {
     }
 
     /// The oldest sleeper of a key whose latch is free.
-    fn next(&self, key: &Bytes) -> Option<(Instant, Id)> {
+    fn next<'a>(&self, key: &'a Bytes) -> Option<(Instant, Id, &'a Bytes)> {
         let first = (key.clone(), Instant::ORIGIN, Id::of_place(0));
         let (of, since, id) = self.sleepers.range(first..).next()?;
-        (of == key && !self.taken.contains_key(key)).then_some((*since, *id))
+        (of == key && !self.taken.contains_key(key)).then_some((*since, *id, key))
     }
 }

@@ -554,11 +554,7 @@ impl Locks {
 
     fn follow_up(&mut self, id: Id, next: Next) {
         match next {
-            Next::Failed => {
-                if let Some(queue) = self.forget(id) {
-                    self.call_next(queue, Some(self.cx.now));
-                }
-            }
+            Next::Failed => self.on_failed(id),
             Next::FailQueued(reason) => self.fail_queued(id, reason),
             Next::Granted(validity) => {
                 self.queues.unsubscribe(&mut self.table, &self.cx, id);

@@ -3,7 +3,7 @@
 use super::Locks;
 use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
-use crate::lock::acquire::{Acquisition, Next, State};
+use crate::lock::acquire::{Acquisition, State};
 use crate::lock::release::PendingRelease;
 use crate::time::Instant;
 use crate::util::slab::Id;
@@ -49,6 +49,31 @@ impl Locks {
         }
     }
 
+    /// Ends a lock that has failed, and calls the next one that has time for a round. Otherwise, if requests come faster than
+    /// they are served, the front would always be about to give up, and no round would win.
+    pub(super) fn on_failed(&mut self, id: Id) {
+        let history = self
+            .table
+            .get(id)
+            .acquisition
+            .map(|it| it.history().clone());
+        let (Some(free), Some(history)) = (self.forget(id), history) else {
+            return;
+        };
+        while let Some(queue) = self.queues.get_mut(free)
+            && let Some(next) = queue.next()
+            && let Some(lock) = self.table.get(next).acquisition
+            && let State::Queued(place) = lock.state
+            && lock.is_out_of_time(&self.cx)
+        {
+            // it gets no turn, and fails at its deadline for the same reason
+            queue.remove(place);
+            self.table
+                .acquiring(next, |lock| *lock.history_mut() = history.clone());
+        }
+        self.call_next(free, Some(self.cx.now));
+    }
+
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
     /// a single command, and wakes no other client in vain. After [`Config::max_handovers`](crate::Config) in a row, the lock is
     /// released for all clients, and the next lock here lets them go first.
@@ -89,8 +114,11 @@ impl Locks {
         let blocker = blocker.filter(|_| lock.needs_latches());
         let front = self.table.get(blocker.map_or(front, |(_, other)| *other));
         let holder = front.lease.map(|it| it.obstacles(self.cx.now));
-        let obstacles = holder.or_else(|| Some(front.acquisition?.obstacles(&self.cx)));
-        let (known, problems) = obstacles.unwrap_or_default();
+        // a lock that got no turn knows more than a front that has just begun
+        let asker = front
+            .acquisition
+            .filter(|it| it.has_lost_round() || !lock.has_lost_round());
+        let (known, problems) = holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(&self.cx));
         let failed = AcquireFailed {
             lock: LockId(id),
             user_data: lock.request.user_data,
@@ -98,6 +126,6 @@ impl Locks {
             problems,
         };
         self.cx.emit(Event::AcquireFailed(failed));
-        self.follow_up(id, Next::Failed);
+        self.on_failed(id);
     }
 }

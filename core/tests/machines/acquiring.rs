@@ -353,6 +353,20 @@ fn all_waiters_of_a_key_name_the_node_that_is_down() {
     }
 }
 
+/// The only round so far has taken 400 ms, and the second waiter has 300 ms left when the first one gives up.
+#[test]
+fn one_slow_round_does_not_cost_the_next_waiter_its_turn() {
+    let mut world = World::new(1);
+    world.acquire(Wait::Until(at(401)));
+    world.acquire(Wait::Until(at(701)));
+    let slow = world.command(Operation::Acquire);
+    world.now = at(400);
+    world.answer(0, &slow, held(5_000));
+    world.run_to(402);
+    failure(world.event());
+    world.command(Operation::Acquire);
+}
+
 /// The node is back just before the deadline. What it has said before its outage is not the reason.
 #[test]
 fn a_waiter_names_an_outage_that_has_just_ended() {

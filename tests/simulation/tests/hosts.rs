@@ -306,6 +306,62 @@ fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
     }
 }
 
+/// Starts a request every `apart`, and returns their results. Each one waits for up to 300 ms, and releases its lock at once.
+fn stream_of_requests(
+    world: &Hosts,
+    apart: Duration,
+    requests: Vec<Request>,
+) -> Vec<Result<(), AcquireError>> {
+    let clock = world.clone();
+    world.run(async move {
+        let mut tasks = Vec::new();
+        for request in requests {
+            let acquired = request.acquire_within(Duration::from_millis(300));
+            tasks.push(clock.spawn(async { acquired.await.map(drop) }));
+            clock.sleep(apart).await;
+        }
+        let mut results = Vec::new();
+        for task in tasks {
+            results.push(task.await);
+        }
+        results
+    })
+}
+
+/// A round takes 10 ms, so the nodes can grant about 300 of these requests. The oldest waiter is always about to give up.
+#[test]
+fn a_key_is_still_granted_if_requests_come_faster_than_they_are_served() {
+    for has_second_key in [false, true] {
+        let world = Hosts::new(3, 0).distant(&[10; 3]);
+        let client = world.builder().build().unwrap();
+        let request = |number: u32| {
+            let second = has_second_key.then(|| number.to_string());
+            client.lock_all(second.into_iter().chain(["hot".to_owned()]))
+        };
+        let requests = (0..3_000).map(request).collect();
+        let results = stream_of_requests(&world, Duration::from_millis(1), requests);
+        let granted = results.iter().flatten().count();
+        assert!(
+            granted > 150,
+            "{granted} grants, second key: {has_second_key}"
+        );
+    }
+}
+
+/// Only the first waiter asks the nodes. When it gives up, the others have no time left for a round.
+#[test]
+fn all_waiters_of_a_client_report_the_holder() {
+    for apart in [Duration::ZERO, Duration::from_millis(1)] {
+        let world = Hosts::new(3, 0).distant(&[10; 3]);
+        let [holder, client] = [(); 2].map(|()| world.builder().build().unwrap());
+        let _guard = world.run(holder.lock("hot").acquire()).unwrap();
+        for result in stream_of_requests(&world, apart, vec![client.lock("hot"); 50]) {
+            let is_contended = matches!(result, Err(AcquireError::Contended { .. }));
+            assert!(is_contended, "{result:?}");
+        }
+    }
+}
+
 /// The crowd waits for permits that stay held. The other callers must still search for their free permit.
 #[test]
 fn a_crowd_does_not_hold_up_callers_of_other_clients_or_other_permits() {
