@@ -21,6 +21,12 @@ impl Contention {
         rivals: 0,
     };
 
+    /// The state of a waiter that has lost many rounds.
+    pub(crate) const MOST: Self = Self {
+        woken: false,
+        rivals: MAX_RIVALS,
+    };
+
     /// Notes that a message has woken the waiter. Returns the estimated number of rivals, which sets the length of its pause.
     pub(crate) const fn wake(&mut self) -> u32 {
         self.woken = true;

@@ -4,6 +4,7 @@ use super::Locks;
 use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::lock::acquire::{Acquisition, State};
+use crate::lock::contention::Contention;
 use crate::lock::release::PendingRelease;
 use crate::time::Instant;
 use crate::util::slab::Id;
@@ -92,6 +93,8 @@ impl Locks {
         let is_fair = release.queue.is_some();
         if !is_fair && queue.handovers >= limit {
             queue.handovers = 0;
+            // After these wins, this client would not pause after a message. Two such clients would starve all others.
+            queue.contention = Contention::MOST;
             self.cx.start_release(release);
             let at = self.cx.head_start();
             self.call_next(free, Some(at));

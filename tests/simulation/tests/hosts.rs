@@ -306,6 +306,31 @@ fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
     }
 }
 
+/// Each client has two tasks that hand the lock over to each other, so it keeps the lock for 17 grants, or 0.2 s. In 10 s, a
+/// client has about 45 chances of one in three.
+#[test]
+fn clients_that_hand_a_lock_over_do_not_starve_the_others() {
+    for seed in 0..3 {
+        let world = Hosts::new(1, seed).distant(&[1]);
+        let clients = [(); 4].map(|()| world.builder().build().unwrap());
+        let task = |client: &Client| {
+            let (lock, clock) = (client.lock("hot"), world.clone());
+            world.spawn(async move {
+                while clock.time() < INTERVAL {
+                    let guard = lock.clone().acquire_within(Duration::from_secs(10)).await?;
+                    clock.sleep(Duration::from_millis(10)).await;
+                    guard.release().await;
+                }
+                Ok::<_, AcquireError>(())
+            })
+        };
+        let tasks: Vec<_> = clients.iter().chain(&clients).map(task).collect();
+        for task in tasks {
+            world.run(task).unwrap();
+        }
+    }
+}
+
 /// Starts a request every `apart`, and returns their results. Each one waits for up to 300 ms, and releases its lock at once.
 fn stream_of_requests(
     world: &Hosts,
