@@ -66,7 +66,7 @@ impl CoreClient {
         } else if let Err(error) = result {
             self.cut(node, problem_of(error));
         } else if let Some(error) = found.refused {
-            // the name of the node may lead to another server by now, or this one may become a primary again
+            // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
             link.succeed(now);
@@ -116,7 +116,7 @@ struct Found {
     redirects: Vec<(CommandId, Redirect)>,
     /// The answer to the question for the slots; empty if it could not be read.
     slots: Option<Vec<SlotRange>>,
-    /// The node has become a replica, or refuses our new credentials.
+    /// The node is of no use for a while, or refuses our new credentials.
     refused: Option<ServerError>,
     /// The connection can't be trusted.
     unexpected: Option<UnexpectedReply>,
@@ -236,10 +236,11 @@ impl Reader<'_> {
         }
     }
 
-    /// A node that has become a replica is of no use: notes it, to end the connection.
+    /// A node that is busy, loading or a replica is of no use: notes it, to end the connection. Otherwise each new lock would
+    /// leave a release that the node refuses again and again.
     fn note_refusal(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
-        if error.is_read_only() {
+        if error.is_outage() {
             self.found.refused = Some(error);
         }
     }

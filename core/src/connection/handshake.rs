@@ -135,7 +135,7 @@ impl Handshake {
         let error = reply.as_error().map(ServerError::new);
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
-            (_, Some(error)) if is_passing(&error) => return HandshakeProgress::Failed(error),
+            (_, Some(error)) if error.is_outage() => return HandshakeProgress::Failed(error),
             (HandshakeStep::Hello, None)
                 if field(reply, b"mode").map(text) == Some(b"sentinel") =>
             {
@@ -296,12 +296,6 @@ fn speaks_resp2_only(error: &ServerError, config: &NodeConfig) -> bool {
     let unknown =
         text.starts_with("ERR unknown command") || text.starts_with("ERR Unknown command");
     unknown || text.starts_with("NOPROTO") || text.starts_with("NOPERM")
-}
-
-/// Whether the server is of no use for a while: it runs a long script, loads its data, or is a replica.
-fn is_passing(error: &ServerError) -> bool {
-    let word = error.message().split(' ').next();
-    matches!(word, Some("BUSY" | "LOADING" | "READONLY"))
 }
 
 /// A field of the reply to `HELLO`, which is a map or a flat array of names and values.

@@ -817,7 +817,7 @@ fn scripts_refused_with(world: &mut World, error: &str, seconds: u64) -> usize {
 /// A release would get the same error, and each one would be repeated for more than a minute.
 #[test]
 fn a_round_that_the_node_has_not_executed_needs_no_release() {
-    for error in ["TRYAGAIN", "CLUSTERDOWN", "BUSY", "LOADING"] {
+    for error in ["TRYAGAIN", "CLUSTERDOWN"] {
         let mut world = World::fair_halves();
         world.acquire("foo", Wait::Forever);
         let scripts = scripts_refused_with(&mut world, error, 10);

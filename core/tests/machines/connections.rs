@@ -617,6 +617,46 @@ fn a_node_that_became_a_replica_is_connected_anew() {
     assert!(pauses[3] > pauses[0] * 2, "{pauses:?}");
 }
 
+/// Such a node would refuse the release of each new lock as well, and the client would repeat each release every 100 ms.
+#[test]
+fn a_node_that_is_busy_or_loading_gets_no_commands_until_it_is_back() {
+    for error in ["BUSY Redis is busy", "LOADING Redis is loading"] {
+        let mut wire = Wire::ready(config(1));
+        let request = World::request(Wait::Try);
+        let lock = wire.client.acquire(wire.now, request).unwrap();
+        wire.receive(GRANTED);
+        wire.client.release(wire.now, lock).unwrap();
+        wire.sent();
+        wire.receive(&format!("-{error}\r\n"));
+        assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)), "{error}");
+
+        // the node also refuses the next handshake
+        wire.to(at(100));
+        wire.connect();
+        wire.receive(HELLO);
+        wire.receive(&format!("-{error}\r\n"));
+        assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        wire.events();
+        let request = World::request(Wait::Try);
+        wire.client.acquire(wire.now, request).unwrap();
+        let failed = failure(wire.events().remove(0));
+        assert_eq!(failed.reason, AcquireFailure::Unreachable);
+        assert_eq!(failed.problems[0].1.to_string(), error);
+
+        // it still has the key of the first lock, and only that one needs a release
+        wire.to(at(500));
+        wire.connect();
+        wire.receive(HELLO);
+        wire.receive(&info(RUN));
+        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+        assert!(wire.sent().ends_with("ID\r\n$2\r\n42\r\n"), "CLIENT KILL");
+        wire.receive(":0\r\n");
+        let sent = commands(wire.sent().as_bytes());
+        let scripts: Vec<_> = sent.iter().map(|command| &command[1]).collect();
+        assert_eq!(scripts, [script::RELEASE.sha]);
+    }
+}
+
 const GRANTED: &str = "*3\r\n:1\r\n:0\r\n:0\r\n";
 
 /// A connection on which `in_flight` commands may be open.
