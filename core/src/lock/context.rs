@@ -221,6 +221,19 @@ impl Context {
         self.start_release(PendingRelease::new(keys, owner, on, on.len(), ends));
     }
 
+    /// The nodes that do not get the mark of a job. A mark waits a minute for a node that is down or silent, and too many open
+    /// releases stop new locks. So if half of them are in use, only nodes that `may_hold` our key are worth the wait.
+    pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
+        let limits = self.config.limits;
+        let is_crowded = self.releases.len() >= limits.locks.midpoint(limits.in_flight);
+        let absent = group.voters.difference(self.nodes.voting.union(may_hold));
+        if is_crowded && group.suffices_without(absent) {
+            absent
+        } else {
+            NodeSet::EMPTY
+        }
+    }
+
     /// Adds a release without sending it.
     pub(crate) fn add_release(&mut self, release: PendingRelease) -> Id {
         let id = self.releases.insert(|_| release);

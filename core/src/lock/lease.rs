@@ -377,8 +377,9 @@ impl Lease {
         release.queue = self.upkeep.places.map(|places| places.queue);
         if let Some(until) = done_until {
             // nodes that have not granted the lock need the mark as well, because others may lose it
-            let voters = cx.group(&self.keys, self.may_hold).voters;
-            release.mark_done(cx.now, voters, until, self.valid_until);
+            let group = cx.group(&self.keys, self.may_hold);
+            let left_out = cx.left_out_of_mark(group, self.may_hold);
+            release.mark_done(cx.now, (group.voters, left_out), until, self.valid_until);
         } else if let Some(mut places) = self.upkeep.places {
             // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);

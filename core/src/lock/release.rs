@@ -128,16 +128,17 @@ impl PendingRelease {
         }
     }
 
-    /// Lets the release mark a job as done on these nodes, until this time. The lock is valid until `valid_until`.
+    /// Lets the release mark a job as done on the `voters`, until this time. The lock is valid until `valid_until`. Nodes that are
+    /// `left_out` get nothing, and count as silent.
     pub(crate) fn mark_done(
         &mut self,
         now: Instant,
-        voters: NodeSet,
+        (voters, left_out): (NodeSet, NodeSet),
         until: Instant,
         valid_until: Instant,
     ) {
         self.asked = voters;
-        self.unsent = voters;
+        self.unsent = voters.difference(left_out);
         self.next_owner = Some((Owner::DONE, until));
         if let Some(report_to) = &mut self.report_to {
             // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away,

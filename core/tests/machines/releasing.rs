@@ -450,6 +450,26 @@ fn a_node_that_can_not_mark_a_job_takes_no_mark_from_others() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[1]));
 }
 
+/// Each of these marks waits for a minute, and counts towards the limit of open releases.
+#[test]
+fn marks_for_a_node_that_is_down_leave_room_for_new_locks() {
+    let mut config = config(3);
+    (config.limits.locks, config.limits.in_flight) = (20, 20);
+    let mut world = World::with(&config);
+    world.down(2);
+    for _ in 0..100 {
+        let lock = world.hold();
+        let mark = world.finish(lock);
+        world.answer_all(&mark, &both(Said::Done, Said::Done));
+        assert_eq!(released(world.event()).verdict, Verdict::Verified);
+    }
+    world.ready(2);
+    for _ in 0..20 {
+        assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
+    }
+    world.no_command();
+}
+
 #[test]
 fn a_mark_lasts_as_long_as_a_server_can_keep_it() {
     let mut world = World::new(1);
