@@ -330,6 +330,21 @@ mod tests {
 
     use super::*;
 
+    /// A request for one key on three nodes.
+    fn refusal_with(problems: Vec<Problem>) -> Refusal {
+        let named = |problem| ("a:1".to_owned(), problem);
+        Refusal {
+            keys: Keys::new(["a"]).unwrap(),
+            shard: None,
+            waited: Duration::ZERO,
+            needed: 2,
+            nodes: 3,
+            problems: problems.into_iter().map(named).collect(),
+            held_here: false,
+            had_ticket: false,
+        }
+    }
+
     #[test]
     fn a_quarantine_is_not_blamed_on_the_network() {
         let quarantined = |seconds| {
@@ -345,17 +360,7 @@ mod tests {
                 ": too few nodes can be used",
             ),
         ] {
-            let named = |problem| ("a:1".to_owned(), problem);
-            let refusal = Refusal {
-                keys: Keys::new(["a"]).unwrap(),
-                shard: None,
-                waited: Duration::ZERO,
-                needed: 2,
-                nodes: 3,
-                problems: problems.into_iter().map(named).collect(),
-                held_here: false,
-                had_ticket: false,
-            };
+            let refusal = refusal_with(problems);
             let error = AcquireError::Unreachable { refusal }.to_string();
             assert!(error.contains(words), "{error}");
         }
@@ -394,14 +399,8 @@ mod tests {
     #[test]
     fn an_error_does_not_blame_another_client_for_a_guard_of_this_one() {
         let refusal = Refusal {
-            keys: Keys::new(["a"]).unwrap(),
-            shard: None,
-            waited: Duration::ZERO,
-            needed: 1,
-            nodes: 1,
-            problems: Box::new([]),
             held_here: true,
-            had_ticket: false,
+            ..refusal_with(Vec::new())
         };
         for free_in in [None, Some(Duration::from_secs(3))] {
             let text = refusal.why_contended(free_in);
@@ -413,17 +412,7 @@ mod tests {
     fn only_a_key_without_expiry_has_no_time_limit() {
         for (problem, has_no_limit) in [(Problem::Held(None), true), (Problem::TokenTooLow, false)]
         {
-            let refusal = Refusal {
-                keys: Keys::new(["a"]).unwrap(),
-                shard: None,
-                waited: Duration::ZERO,
-                needed: 1,
-                nodes: 1,
-                problems: Box::new([("a:1".to_owned(), problem)]),
-                held_here: false,
-                had_ticket: false,
-            };
-            let text = refusal.why_contended(None);
+            let text = refusal_with(vec![problem]).why_contended(None);
             assert_eq!(
                 text.contains("without a time limit"),
                 has_no_limit,
