@@ -53,11 +53,9 @@ impl Locks {
     /// Ends a lock that has failed, and calls the next one that has time for a round. Otherwise, if requests come faster than
     /// they are served, the front would always be about to give up, and no round would win.
     pub(super) fn on_failed(&mut self, id: Id) {
-        let history = self
-            .table
-            .get(id)
-            .acquisition
-            .map(|it| it.history().clone());
+        let found = self.table.get(id);
+        let queued = found.acquisition.filter(|_| found.queue.is_some());
+        let history = queued.map(|it| it.history().clone());
         let (Some(free), Some(history)) = (self.forget(id), history) else {
             return;
         };
