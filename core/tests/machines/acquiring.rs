@@ -335,7 +335,15 @@ fn a_first_round_just_before_the_deadline_does_not_blame_the_nodes() {
     );
 }
 
-/// Only the first waiter asks the nodes. The second one gets its turn when its time is over.
+/// The next event must be a failure that names the outage of the only node.
+fn assert_node_was_down(world: &mut World) {
+    let failed = failure(world.event());
+    assert_eq!(failed.reason, AcquireFailure::Unreachable);
+    let gone = Problem::Disconnected("gone".into());
+    assert_eq!(failed.problems, [(node(0), gone)]);
+}
+
+/// Only the first waiter asks the nodes. The others have no time left when it gives up.
 #[test]
 fn all_waiters_of_a_key_name_the_node_that_is_down() {
     let mut world = World::new(1);
@@ -346,11 +354,22 @@ fn all_waiters_of_a_key_name_the_node_that_is_down() {
     world.now = at(100);
     for _ in 0..3 {
         world.set.handle_timeout(world.now);
-        let failed = failure(world.event());
-        assert_eq!(failed.reason, AcquireFailure::Unreachable);
-        let gone = Problem::Disconnected("gone".into());
-        assert_eq!(failed.problems, [(node(0), gone)]);
+        assert_node_was_down(&mut world);
     }
+}
+
+/// The third waiter gives up before the second one has begun its first round.
+#[test]
+fn a_waiter_behind_a_front_without_a_round_names_the_node_that_is_down() {
+    let mut world = World::new(1);
+    world.down(0);
+    for deadline in [50, 1_000, 55] {
+        world.acquire(Wait::Until(at(deadline)));
+    }
+    world.now = at(60);
+    world.set.handle_timeout(world.now);
+    assert_node_was_down(&mut world);
+    assert_node_was_down(&mut world);
 }
 
 /// The only round so far has taken 400 ms, and the second waiter has 300 ms left when the first one gives up.
@@ -381,10 +400,7 @@ fn a_waiter_names_an_outage_that_has_just_ended() {
     world.ready(0);
     world.now = at(500);
     world.set.handle_timeout(world.now);
-    let failed = failure(world.event());
-    assert_eq!(failed.reason, AcquireFailure::Unreachable);
-    let gone = Problem::Disconnected("gone".into());
-    assert_eq!(failed.problems, [(node(0), gone)]);
+    assert_node_was_down(&mut world);
 }
 
 #[test]
