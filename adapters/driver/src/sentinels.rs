@@ -8,7 +8,7 @@ use core::fmt;
 use core::future::{pending, poll_fn};
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -85,8 +85,8 @@ pub(crate) struct PrimaryWatch {
     /// A sentinel that has named it.
     pub(crate) named_by: Address,
     answers: Answers,
-    /// The sentinels that have named this primary.
-    agreeing: BTreeSet<usize>,
+    /// The primary that each sentinel has named last.
+    named: BTreeMap<usize, NamedPrimary>,
 }
 
 /// The answer with the highest epoch, and when a sentinel last gave it. It outlasts connections, so that a client does not
@@ -143,27 +143,23 @@ impl Sentinels {
         };
         let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
         let said = self.first_answers(&**runtime, &mut answers).await;
-        let named = said
+        let named: BTreeMap<_, _> = said
             .iter()
-            .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?)));
-        // `SENTINEL RESET` during a failover can leave a sentinel with the new epoch and the old primary
-        let votes = |primary| named.clone().filter(|(_, it)| *it == primary).count();
-        let best = named
-            .clone()
-            .min_by_key(|(_, it)| Reverse((it.epoch, votes(*it))));
+            .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?.clone())))
+            .collect();
+        let best = named.iter().min_by_key(|(_, it)| Reverse(rank(it, &named)));
         let Some((named_by, primary)) =
-            best.and_then(|(place, it)| Some((self.sentinels.get(place)?, it)))
+            best.and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
         else {
             let errors = said.values().filter_map(|it| it.as_ref().err());
             let errors: Vec<_> = errors.map(io::Error::to_string).collect();
             return Err(io::Error::other(errors.join("; ")));
         };
-        let agreeing = named.filter(|(_, it)| it.endpoint == primary.endpoint);
         Ok(PrimaryWatch {
-            agreeing: agreeing.map(|(place, _)| place).collect(),
             primary: primary.clone(),
             named_by: named_by.clone(),
             answers,
+            named,
         })
     }
 
@@ -195,6 +191,13 @@ impl Sentinels {
     }
 }
 
+/// The epoch of a primary, and how many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can
+/// leave a sentinel with the new epoch and the old primary.
+fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> (Option<u64>, usize) {
+    let votes = named.values().filter(|it| *it == primary).count();
+    (primary.epoch, votes)
+}
+
 /// How long the client waits for the other sentinels after these answers. `None` if no sentinel has named a primary.
 fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
     let first = named.first()?;
@@ -206,14 +209,15 @@ fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
 }
 
 impl PrimaryWatch {
-    /// Waits until a sentinel names another primary, and returns an error that says so. That counts if the sentinel has a higher
-    /// epoch, or has named our primary before. Any other sentinel has probably missed a failover.
+    /// Waits until a sentinel names another primary, and returns an error that says so. That counts if this primary has a higher
+    /// [`rank`], or the sentinel has named ours before. Any other sentinel has probably missed a failover.
     pub(crate) async fn moved(&mut self) -> io::Error {
         while let Some((place, answer)) = self.answers.next().await {
             let Ok(named) = answer else { continue };
-            if named.endpoint == self.primary.endpoint {
-                self.agreeing.insert(place);
-            } else if self.agreeing.contains(&place) || named.epoch > self.primary.epoch {
+            let is_ours = |it: &NamedPrimary| it.endpoint == self.primary.endpoint;
+            let before = self.named.insert(place, named.clone());
+            let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
+            if !is_ours(&named) && (is_better || before.as_ref().is_some_and(is_ours)) {
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
             }
