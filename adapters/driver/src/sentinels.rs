@@ -100,7 +100,7 @@ impl NewestPrimary {
         let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         newest.take_if(|(_, at)| *at + REMEMBERED <= now);
         match (&*newest, named.epoch) {
-            (_, None) => {}
+            (Some(_), None) => {}
             (Some((newest, _)), Some(epoch)) if Some(epoch) < newest.epoch => {
                 if named.endpoint != newest.endpoint {
                     let (old, new) = (&named.endpoint, &newest.endpoint);
@@ -108,9 +108,14 @@ impl NewestPrimary {
                     return Err(io::Error::other(words));
                 }
             }
-            (_, Some(_)) => *newest = Some((named.clone(), now)),
+            _ => *newest = Some((named.clone(), now)),
         }
         Ok(named)
+    }
+
+    /// Whether any sentinel has answered so far.
+    fn is_known(&self) -> bool {
+        self.0.lock().is_ok_and(|newest| newest.is_some())
     }
 }
 
@@ -292,6 +297,9 @@ impl SentinelListener {
         }
         match (sentinel.refusal(), &self.address) {
             (Some(refusal), _) => io::Error::other(refusal.to_string()),
+            (None, _) if self.newest.is_known() => {
+                io::Error::other(format!("it hung up ({error})"))
+            }
             (None, Address::Tcp { tls: None, .. }) => io::Error::other(format!(
                 "it hung up ({error}). Ports with TLS do so: write rediss+sentinel:// in the URL"
             )),

@@ -230,6 +230,27 @@ fn a_sentinel_that_hangs_up_is_quoted() {
     assert!((0..30).any(is_quoted));
 }
 
+/// A proxy hangs up while its sentinel restarts.
+#[test]
+fn a_sentinel_that_has_answered_before_is_not_suspected_of_tls() {
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let sentinel = sentinel_of(&primary, 1, &plain);
+    let proxy = Proxy::start(sentinel.address());
+    let client = client_of(&format!("redis+sentinel://{}/orders", proxy.address()));
+    smol::block_on(lock_on(&client, &primary));
+    sentinel.kill();
+    primary.kill();
+    let about_sentinel = |_| {
+        thread::sleep(Duration::from_millis(20));
+        let problem = client.nodes().pop()?.problem?.to_string();
+        Some(problem).filter(|it| it.contains(&format!("sentinel {}: ", proxy.address())))
+    };
+    let problem = (0..500).find_map(about_sentinel).unwrap();
+    assert!(problem.contains("it hung up"), "{problem}");
+    assert!(!problem.contains("TLS"), "{problem}");
+}
+
 /// A primary whose host is gone: it neither accepts nor refuses a connection, because its queue of new connections is full.
 fn vanished_primary() -> Server {
     let primary = Server::start(&Options::new().with_line("tcp-backlog 1"));
