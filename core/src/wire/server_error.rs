@@ -96,7 +96,7 @@ impl ServerError {
     /// Whether the server is of no use for a while: it runs a long script, loads its data, or is a replica.
     pub(crate) fn is_outage(&self) -> bool {
         let code = self.message.split(' ').next();
-        matches!(code, Some("BUSY" | "LOADING")) || self.message.contains(READ_ONLY)
+        matches!(code, Some("BUSY" | "LOADING" | "MASTERDOWN")) || self.message.contains(READ_ONLY)
     }
 
     /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a

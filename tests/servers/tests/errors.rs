@@ -44,6 +44,7 @@ on_each_make!(
     a_primary_without_its_replicas,
     a_replica,
     a_replica_without_its_primary,
+    a_primary_that_becomes_a_stale_replica,
     a_cluster_that_is_down,
     a_database_of_a_cluster,
     a_slot_on_its_way,
@@ -587,6 +588,23 @@ fn a_replica_without_its_primary(plain: &Options) {
     // what the client learns when it connects
     let trouble = Trouble::new(plain, &replica, Transient, "READONLY");
     trouble.check(|| replica.promote());
+}
+
+/// Until it has copied its new primary, it answers each script with `MASTERDOWN`. The address may lead to that primary by now.
+fn a_primary_that_becomes_a_stale_replica(plain: &Options) {
+    let server = Server::start(&plain.clone().with_line("replica-serve-stale-data no"));
+    let frozen = Server::start(plain);
+    frozen.pause();
+    let proxy = Proxy::start(server.address());
+    let client = client([format!("redis://{}", proxy.address())], Fencing::On);
+    smol::block_on(async {
+        let guard = client.lock(KEY).acquire_within(RECOVERY).await.unwrap();
+        let port = frozen.port().to_string();
+        Connection::to(&server).order(&["REPLICAOF", "127.0.0.1", &port]);
+        let release = guard.release().await;
+        assert!(release.to_string().contains("MASTERDOWN"), "{release}");
+    });
+    assert!(proxy.accepted() > 1, "the client does not connect again");
 }
 
 fn a_primary_without_its_replicas(plain: &Options) {
