@@ -10,6 +10,7 @@ use core::time::Duration;
 use super::fairness::{FairQueue, Places};
 use super::round::AcquireWindow;
 use crate::cluster::redirect::Redirects;
+use crate::config::Backoff;
 use crate::event::{LockId, ReleaseReport, Released, Verdict};
 use crate::keys::Keys;
 use crate::nodes::Nodes;
@@ -28,8 +29,11 @@ const PATIENCE: Duration = Duration::from_mins(1);
 /// How long the caller of `finish` waits for the nodes at most.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause before a release is sent again to a node that answered with an error.
-const RETRY: Duration = Duration::from_millis(100);
+/// The pause before a release is sent again to a node that answered with an error. It grows only if no caller waits.
+const RETRY: Backoff = Backoff {
+    first: Duration::from_millis(100),
+    longest: Duration::from_secs(1),
+};
 
 /// A release that is not complete yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -70,6 +74,8 @@ pub(crate) struct PendingRelease {
     window: AcquireWindow,
     /// When the release is sent again to nodes that answered with an error.
     retry_at: Instant,
+    /// How many pauses have ended while no caller waited.
+    pauses: u8,
     /// The caller that waits for the verdict, if there is one.
     pub(crate) report_to: Option<ReportTo>,
     /// If set, the release does not delete the key, but gives it to this owner until this time. The owner is [`Owner::DONE`]
@@ -121,6 +127,7 @@ impl PendingRelease {
             keys_end,
             window,
             retry_at: Instant::NEVER,
+            pauses: 0,
             report_to: None,
             next_owner: None,
             given: NodeSet::EMPTY,
@@ -229,7 +236,7 @@ impl PendingRelease {
             self.given.insert(node);
         } else if is_done && !self.given.contains(node) {
             // a waiter has the key here, but can't get a quorum; try again when it has released the key
-            self.retry(node, now + RETRY);
+            self.pause(node, now);
         }
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
         // until its deadline. We know when the release was sent, but not when the node has executed it.
@@ -244,7 +251,7 @@ impl PendingRelease {
         if reply == ReleaseReply::Released {
             self.repeated.insert(node);
         }
-        self.retry(node, now + RETRY);
+        self.pause(node, now);
     }
 
     /// The release has failed on a node. Returns true if the node must get it again at once, with the text of the script.
@@ -274,7 +281,7 @@ impl PendingRelease {
                 ErrorKind::Transient if self.is_of_waiter() && self.keys_end <= now => {}
                 ErrorKind::NoScript | ErrorKind::Transient => {
                     self.reloaded.remove(node);
-                    self.retry(node, now + RETRY);
+                    self.pause(node, now);
                 }
                 // the node will never execute the release, so the key stays until it expires
                 ErrorKind::Permanent if self.held.contains(node) => {
@@ -292,7 +299,7 @@ impl PendingRelease {
         // a full server can still delete a key
         let is_full = error.message().starts_with("OOM");
         if self.next_owner.is_some() && error.kind() == ErrorKind::Transient && !is_full {
-            return self.retry(node, now + RETRY);
+            return self.pause(node, now);
         }
         if error.kind() != ErrorKind::NoScript {
             self.only_delete.insert(node);
@@ -312,7 +319,7 @@ impl PendingRelease {
         if follows {
             self.retarget(to.into());
         } else {
-            self.retry(node, now + RETRY);
+            self.pause(node, now);
         }
         follows
     }
@@ -321,6 +328,7 @@ impl PendingRelease {
     pub(crate) fn end_pause(&mut self, now: Instant) -> bool {
         let is_due = self.retry_at <= now;
         if is_due {
+            self.pauses = self.pauses.saturating_add(self.report_to.is_none().into());
             self.retry_at = Instant::NEVER;
             self.unsent = self.unsent.union(core::mem::take(&mut self.retrying));
         }
@@ -385,6 +393,11 @@ impl PendingRelease {
         self.retrying = NodeSet::EMPTY;
         self.retry_at = Instant::NEVER;
         self.reloaded = NodeSet::EMPTY;
+    }
+
+    /// Sends the release to this node again after a pause.
+    fn pause(&mut self, node: NodeId, now: Instant) {
+        self.retry(node, now + RETRY.pause(u32::from(self.pauses) + 1));
     }
 
     /// Sends the release to this node again, at `at` or earlier.

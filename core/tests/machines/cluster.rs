@@ -829,7 +829,7 @@ fn a_round_that_the_node_has_not_executed_needs_no_release() {
 /// The place ends by itself after a second. A caller that asks again and again must not leave more and more releases behind.
 #[test]
 fn a_waiter_that_gave_up_tries_to_leave_the_queue_until_its_place_ends() {
-    for (seconds, expected) in [(1, 10), (3, 0)] {
+    for (seconds, expected) in [(1, 4), (3, 0)] {
         let mut world = World::fair_halves();
         // the client learns the time of the server, which the name of a waiter needs
         world.acquire("{foo}1", Wait::Try);

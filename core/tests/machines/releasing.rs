@@ -470,6 +470,52 @@ fn marks_for_a_node_that_is_down_leave_room_for_new_locks() {
     world.no_command();
 }
 
+/// Node 2 answers each command with `error` until this time. Returns how many commands it has got.
+fn refuse_until(world: &mut World, error: &str, until: u64) -> usize {
+    let mut commands = 0;
+    while world.now < at(until) {
+        world.now += millis(10);
+        world.set.handle_timeout(world.now);
+        while let Some(command) = world.poll_command() {
+            commands += 1;
+            world.answer(2, &command, failed(error));
+        }
+    }
+    commands
+}
+
+/// A job whose mark nodes 0 and 1 accept, and node 2 refuses.
+fn mark_without_node_2(world: &mut World, lock: LockId, error: &str) {
+    let mark = world.finish(lock);
+    world.answer(2, &mark, failed(error));
+    for index in [0, 1] {
+        world.answer(index, &mark, both(Said::Done, Said::Done));
+    }
+    assert_eq!(released(world.event()).verdict, Verdict::Verified);
+}
+
+/// The node refuses the mark of each job, and each mark is repeated for a minute.
+#[test]
+fn the_pauses_of_a_release_grow_if_no_caller_waits_for_it() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    mark_without_node_2(&mut world, lock, "MISCONF");
+    // after 100, 200, 400 and 800 ms, and then once a second
+    assert_eq!(refuse_until(&mut world, "MISCONF", 1_500), 4);
+    assert_eq!(refuse_until(&mut world, "MISCONF", 51_500), 50);
+}
+
+#[test]
+fn the_pauses_of_a_release_stay_short_while_its_caller_waits() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    world.answer(0, &mark, both(Said::Done, Said::Done));
+    world.answer(2, &mark, failed("MISCONF"));
+    assert_eq!(refuse_until(&mut world, "MISCONF", 900), 9);
+    world.no_event();
+}
+
 #[test]
 fn a_mark_lasts_as_long_as_a_server_can_keep_it() {
     let mut world = World::new(1);
