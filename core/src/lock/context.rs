@@ -221,13 +221,17 @@ impl Context {
         self.start_release(PendingRelease::new(keys, owner, on, on.len(), ends));
     }
 
-    /// The nodes that do not get the mark of a job. A mark waits a minute for a node that is down or silent, and too many open
-    /// releases stop new locks. So if half of them are in use, only nodes that `may_hold` our key are worth the wait.
-    pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
+    /// Whether the open releases have reached half of the limit at which they stop new locks.
+    fn is_crowded(&self) -> bool {
         let limits = self.config.limits;
-        let is_crowded = self.releases.len() >= limits.locks.midpoint(limits.in_flight);
+        self.releases.len() >= limits.locks.midpoint(limits.in_flight)
+    }
+
+    /// The nodes that do not get the mark of a job. A mark waits a minute for a node that is down or silent. If many releases are
+    /// open, only nodes that `may_hold` our key are worth the wait.
+    pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
         let absent = group.voters.difference(self.nodes.voting.union(may_hold));
-        if is_crowded && group.suffices_without(absent) {
+        if self.is_crowded() && group.suffices_without(absent) {
             absent
         } else {
             NodeSet::EMPTY
@@ -309,10 +313,14 @@ impl Context {
 
     /// Reports a release when its verdict is certain, and drops it when it is complete.
     pub(crate) fn settle_release(&mut self, id: Id) {
+        let is_crowded = self.is_crowded();
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
         let released = release.settle(self.now);
+        if is_crowded {
+            release.give_up_on_minority();
+        }
         if release.unconfirmed().is_empty() {
             self.releases.remove(id);
         } else {

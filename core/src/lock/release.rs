@@ -346,6 +346,13 @@ impl PendingRelease {
         Some(verdict)
     }
 
+    /// Does not repeat the release on nodes that have not granted the lock, if no caller waits and these nodes are no quorum.
+    pub(crate) const fn give_up_on_minority(&mut self) {
+        if self.report_to.is_none() && self.unconfirmed().len() < self.needed {
+            self.retrying = self.retrying.intersection(self.held);
+        }
+    }
+
     /// The release that takes a waiter out of the fair queues, if it may have a place there. Nodes that are not `connected` are
     /// left out: the place ends before they are connected.
     pub(crate) fn of_waiter(

@@ -494,6 +494,26 @@ fn mark_without_node_2(world: &mut World, lock: LockId, error: &str) {
     assert_eq!(released(world.event()).verdict, Verdict::Verified);
 }
 
+/// Each of these marks would be repeated for a minute, and counts towards the limit of open releases.
+#[test]
+fn marks_that_one_node_refuses_leave_room_for_new_locks() {
+    for error in ["MISCONF", "NOREPLICAS", "ERR unknown to the client"] {
+        let mut config = config(3);
+        (config.limits.locks, config.limits.in_flight) = (20, 20);
+        let mut world = World::with(&config);
+        for _ in 0..100 {
+            let lock = world.acquire(Wait::Try);
+            let acquire = world.command(Operation::Acquire);
+            world.answer(2, &acquire, failed(error));
+            world.answer(0, &acquire, Said::Done);
+            world.answer(1, &acquire, Said::Done);
+            acquired(world.event());
+            mark_without_node_2(&mut world, lock, error);
+        }
+        assert_eq!(refuse_until(&mut world, error, 100), 19, "{error}");
+    }
+}
+
 /// The node refuses the mark of each job, and each mark is repeated for a minute.
 #[test]
 fn the_pauses_of_a_release_grow_if_no_caller_waits_for_it() {
