@@ -248,9 +248,12 @@ impl PendingRelease {
     /// The node has the mark of the job, but too few of its replicas do. It gets the mark again after a pause.
     pub(crate) fn on_unreplicated_mark(&mut self, now: Instant, node: NodeId, reply: ReleaseReply) {
         self.pending.remove(node);
-        if reply == ReleaseReply::Released {
-            self.repeated.insert(node);
-        }
+        // the next attempt finds this mark, and reports it as the key of another owner
+        match reply {
+            ReleaseReply::Released => self.repeated.insert(node),
+            ReleaseReply::Missing => self.given.insert(node),
+            ReleaseReply::HeldByOther => false,
+        };
         self.pause(node, now);
     }
 

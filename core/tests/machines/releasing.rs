@@ -546,6 +546,23 @@ fn a_mark_lasts_as_long_as_a_server_can_keep_it() {
     assert_eq!((mark.owner, mark.ttl), (Owner::DONE, Ttl::MAX));
 }
 
+/// Node 2 has not granted the lock. The second attempt there finds the mark of the first one, and not the key of a waiter.
+#[test]
+fn a_mark_is_complete_when_the_replicas_of_a_node_without_the_key_have_it() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    let unreplicated = Said::TooFewReplicas { got: 0, wanted: 1 };
+    world.answer(0, &mark, both(Said::Done, Said::Done));
+    world.answer(1, &mark, both(Said::Done, Said::Done));
+    world.answer(2, &mark, both(Said::Missing, unreplicated));
+    run_to(&mut world, 100);
+    let again = world.command(Operation::HandOver);
+    world.answer(2, &again, both(Said::HeldByOther(None), Said::Done));
+    run_to(&mut world, 20_000);
+    world.no_command();
+}
+
 /// The release is repeated after the deadline of the acquire, and then finds the mark.
 #[test]
 fn a_mark_that_is_repeated_is_not_taken_for_another_owner() {
