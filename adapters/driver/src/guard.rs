@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::{Either, FutureExt, select};
 use quorlock_core::{
     FencingToken, Keys, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
     event::{Acquired, NodeVerdict, ReleaseReport, Released, Verdict},
@@ -155,7 +156,7 @@ impl Guard {
             let decided = progress.decided() >= answer;
             decided.then(|| failure(progress, &client.names()))
         });
-        match unless(self.lost(), decided).await {
+        match self.run(decided).await {
             Ok(None) => Ok(self.valid_until()),
             Ok(Some(failed)) => Err(ExtendError::Failed(failed)),
             Err(lost) => Err(ExtendError::Lost(lost)),
@@ -167,7 +168,12 @@ impl Guard {
     /// # Errors
     /// The lock was lost before the work was done. This includes a loss during the last step of the work; its result is dropped.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Lost> {
-        unless(self.lost(), work).await
+        // `select` polls its first future first, so the work makes no step after a loss
+        match select(self.lost(), pin!(work)).await {
+            Either::Left((lost, _)) => Err(lost),
+            // the last step may have taken long, for example because the process was paused
+            Either::Right((done, lost)) => lost.now_or_never().map_or(Ok(done), Err),
+        }
     }
 
     /// Returns a future that is ready when the lock is lost, before [`valid_until`](Self::valid_until) at the latest. It
@@ -393,25 +399,6 @@ impl fmt::Debug for LostFuture {
             .field("state", &self.state)
             .finish_non_exhaustive()
     }
-}
-
-/// Runs `work`, and drops it when `lost` is ready. If both are ready, `lost` wins.
-async fn unless<L: Future, W: Future>(lost: L, work: W) -> Result<W::Output, L::Output> {
-    let mut lost = pin!(lost);
-    let mut work = pin!(work);
-    poll_fn(|cx| {
-        if let Poll::Ready(lost) = lost.as_mut().poll(cx) {
-            return Poll::Ready(Err(lost));
-        }
-        // the last step may have taken long, for example because the process was paused
-        work.as_mut()
-            .poll(cx)
-            .map(|done| match lost.as_mut().poll(cx) {
-                Poll::Ready(lost) => Err(lost),
-                Poll::Pending => Ok(done),
-            })
-    })
-    .await
 }
 
 /// The result of [`Guard::release`].
