@@ -1,16 +1,13 @@
 //! The nodes of a client: names, states, and a watch on changes.
 
 use core::fmt;
-use core::future::{Future, poll_fn};
-use core::pin::pin;
-use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
 
 use quorlock_core::event::{Inspected, Warning};
 use quorlock_core::{CommandError, CoreClient, Instant, NodeId, NodeSet, Problem};
 
-use crate::runtime::{Alarm, within};
+use crate::runtime::within;
 use crate::shared::{AllNames, ClientState, Shared};
 
 /// Names of some nodes of a client. Cheap to clone.
@@ -244,61 +241,40 @@ async fn wait_while(
     let _in_time = within(&*state.runtime, span, over).await;
 }
 
-/// See [`Client::ready`].
+/// See [`Client::ready`](crate::Client::ready).
 pub(crate) async fn ready(
     state: &Arc<ClientState>,
-    within: Duration,
+    patience: Duration,
 ) -> Result<Vec<NodeStatus>, NotReady> {
-    let end = state.now() + within;
-    // in a cluster, all primaries must vote
-    let needed = |nodes: &[NodeStatus]| {
-        if state.is_cluster {
+    let end = state.now() + patience;
+    let mut watch = NodeWatch::new(Arc::clone(state));
+    let mut is_over = false;
+    loop {
+        // the slots come first, because they add nodes that are not connected yet
+        let has_all_slots = state.lock().core.knows_all_slots();
+        let nodes = NodeStatus::of_all(state);
+        // in a cluster, all primaries must vote
+        let needed = if state.is_cluster {
             nodes.len()
         } else {
             state.votes_needed
-        }
-    };
-    let knows_all_slots = || state.lock().core.knows_all_slots();
-    let not_ready = |nodes: Vec<NodeStatus>| NotReady {
-        needed: needed(&nodes) + usize::from(!knows_all_slots()),
-        nodes,
-    };
-    let mut watch = NodeWatch::new(Arc::clone(state));
-    let mut alarm = Alarm::default();
-    // the slots come first, because they add nodes that are not connected yet
-    let look = || (knows_all_slots(), NodeStatus::of_all(state));
-    let (mut has_all_slots, mut nodes) = look();
-    loop {
-        let left = end.duration_since(state.now());
-        let count = |votes: &dyn Fn(&Problem) -> bool| {
-            let votes = |node: &&NodeStatus| node.problem.as_ref().is_none_or(votes);
-            nodes.iter().filter(votes).count()
         };
-        if count(&|_| false) >= needed(&nodes) && has_all_slots {
+        let problems = nodes.iter().filter_map(|node| node.problem.as_ref());
+        let votes = nodes.len() - problems.clone().count();
+        if votes >= needed && has_all_slots {
             return Ok(nodes);
         }
-        let may_vote = |problem: &Problem| {
+        let left = end.duration_since(state.now());
+        let may_end = |problem: &&Problem| {
             let late = matches!(problem, Problem::Quarantined(it) if it.left > left);
             !late && !problem.is_permanent()
         };
-        if left.is_zero() || count(&may_vote) < needed(&nodes) {
-            return Err(not_ready(nodes));
+        if is_over || left.is_zero() || votes + problems.filter(may_end).count() < needed {
+            let needed = needed + usize::from(!has_all_slots);
+            return Err(NotReady { needed, nodes });
         }
-        let mut changed = pin!(watch.changed());
-        let changed = poll_fn(|cx| {
-            if let Poll::Ready(changed) = changed.as_mut().poll(cx) {
-                return Poll::Ready(changed);
-            }
-            let Some(at) = state.clock.monotonic(end) else {
-                return Poll::Pending;
-            };
-            alarm.poll(cx, &*state.runtime, at).map(|()| None)
-        });
-        let is_over = changed.await.is_none();
-        (has_all_slots, nodes) = look();
-        if is_over {
-            return Err(not_ready(nodes));
-        }
+        let changed = within(&*state.runtime, left, watch.changed()).await;
+        is_over = !matches!(changed, Ok(Some(_)));
     }
 }
 
