@@ -5,11 +5,12 @@
 //! [`quorlock_clock::Clock`].
 
 use core::time::Duration;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant as Monotonic;
 
 use quorlock_core::Instant;
 
+use crate::mutex::locked;
 use crate::runtime::Runtime;
 
 /// If the runtime's clock has lost more than this, the machine was suspended. Smaller differences arise because the system
@@ -40,7 +41,7 @@ impl CoreClock {
         };
         let boot = signed(boot_clock.elapsed());
         let now = self.since_origin(runtime.now());
-        let mut suspends = self.suspends();
+        let mut suspends = locked(&self.suspends);
         if suspends.agree(boot - now) {
             return core_time(now, suspends.total);
         }
@@ -58,7 +59,7 @@ impl CoreClock {
         if at == Instant::NEVER {
             return None;
         }
-        let ahead = u64::try_from(self.suspends().total).unwrap_or(u64::MAX);
+        let ahead = u64::try_from(locked(&self.suspends).total).unwrap_or(u64::MAX);
         let since_origin = at.as_nanos().saturating_sub(ahead);
         self.monotonic_origin
             .checked_add(Duration::from_nanos(since_origin))
@@ -74,10 +75,6 @@ impl CoreClock {
             Some(after) => signed(after),
             None => -signed(self.monotonic_origin.saturating_duration_since(now)),
         }
-    }
-
-    fn suspends(&self) -> MutexGuard<'_, Suspends> {
-        self.suspends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

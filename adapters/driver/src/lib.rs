@@ -33,6 +33,7 @@ mod log;
 mod login;
 mod mailbox;
 mod metrics;
+mod mutex;
 mod node_url;
 mod nodes;
 mod relay;

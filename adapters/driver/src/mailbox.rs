@@ -13,13 +13,14 @@
 use core::task::{Context, Poll, Waker};
 use core::{mem, ptr};
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quorlock_core::event::{AcquireFailed, Acquired, Released};
 use quorlock_core::{AcquireRequest, LockId, RequestError};
 use rustc_hash::FxHashMap;
 
 use crate::lock_state::LockState;
+use crate::mutex::locked;
 use crate::watched::Wakers;
 
 /// What a caller wants from the core. The caller then waits for the [`Outcome`] of its lock.
@@ -47,7 +48,7 @@ struct InboxState {
 impl Inbox {
     /// Leaves a submission for the task, and adds the task to `wakers` if it sleeps. Returns the submission if the inbox is closed.
     pub(crate) fn offer(&self, submission: Submission, wakers: &mut Wakers) -> Option<Submission> {
-        let mut inbox = self.lock();
+        let mut inbox = locked(&self.0);
         if !inbox.is_open {
             return Some(submission);
         }
@@ -58,31 +59,27 @@ impl Inbox {
 
     /// Takes all submissions, in their order. The inbox gets the memory of `empty` for the next ones.
     pub(crate) fn take(&self, empty: Vec<Submission>) -> Vec<Submission> {
-        mem::replace(&mut self.lock().submissions, empty)
+        mem::replace(&mut locked(&self.0).submissions, empty)
     }
 
     pub(crate) fn set_open(&self, is_open: bool) {
-        self.lock().is_open = is_open;
+        locked(&self.0).is_open = is_open;
     }
 
     /// Stores the waker of the task. The task must call this before it looks for work. Returns the former waker.
     pub(crate) fn set_waker(&self, waker: Option<Waker>) -> Option<Waker> {
-        let mut inbox = self.lock();
+        let mut inbox = locked(&self.0);
         inbox.woken = false;
         mem::replace(&mut inbox.waker, waker)
     }
 
     pub(crate) fn waker(&self) -> Option<Waker> {
-        self.lock().waker.clone()
+        locked(&self.0).waker.clone()
     }
 
     /// Adds the task to `wakers`, unless it was woken already.
     pub(crate) fn wake(&self, wakers: &mut Wakers) {
-        self.lock().wake(wakers);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, InboxState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0).wake(wakers);
     }
 }
 
@@ -121,7 +118,7 @@ enum Mailbox {
 impl Outcomes {
     /// Stores the outcome of a lock, in place of an earlier one. If a caller waits for it, adds that caller to `wakers`.
     pub(crate) fn put(&self, lock: &LockState, outcome: Outcome, wakers: &mut Wakers) {
-        let former = self.table().insert(address(lock), Mailbox::Ready(outcome));
+        let former = locked(&self.0).insert(address(lock), Mailbox::Ready(outcome));
         if let Some(Mailbox::Waiting(waker)) = former {
             wakers.push(waker);
         }
@@ -131,7 +128,7 @@ impl Outcomes {
     pub(crate) fn poll(&self, lock: &LockState, cx: &Context<'_>) -> Poll<Outcome> {
         // Wakers are cloned and dropped outside of the mutex, because both may run foreign code.
         let waiting = Mailbox::Waiting(cx.waker().clone());
-        let former = match self.table().entry(address(lock)) {
+        let former = match locked(&self.0).entry(address(lock)) {
             Entry::Occupied(entry) if matches!(entry.get(), Mailbox::Ready(_)) => {
                 Some(entry.remove())
             }
@@ -150,13 +147,9 @@ impl Outcomes {
     /// Drops the outcome of a lock, or the waker of its caller. A caller that gives up must call this after it has cancelled the
     /// lock. Otherwise, a later lock with the same address would get the outcome.
     pub(crate) fn forget(&self, lock: &LockState) {
-        let mailbox = self.table().remove(&address(lock));
+        let mailbox = locked(&self.0).remove(&address(lock));
         // a waker is dropped after the mutex is released
         drop(mailbox);
-    }
-
-    fn table(&self) -> MutexGuard<'_, FxHashMap<usize, Mailbox>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,10 +9,11 @@
 use core::task::Waker;
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use quorlock_core::Instant;
 
+use crate::mutex::locked;
 use crate::watched::{Wakers, wake};
 
 /// The client's task wakes up to this many callers itself.
@@ -37,7 +38,7 @@ impl Relay {
         if callers.len() > DIRECT {
             let deadline = now + PATIENCE;
             let others = callers.drain(1..).map(|waker| (deadline, waker));
-            self.waiting().extend(others);
+            locked(&self.waiting).extend(others);
         }
         wake(callers);
     }
@@ -45,7 +46,7 @@ impl Relay {
     /// Wakes all waiting callers. A caller does this when it has learned of its grant or release.
     pub(crate) fn wake_all(&self) {
         // the closure releases the mutex before the waker runs
-        let next = || self.waiting().pop_front();
+        let next = || locked(&self.waiting).pop_front();
         while let Some((_, waker)) = next() {
             waker.wake();
         }
@@ -53,10 +54,6 @@ impl Relay {
 
     /// When the client's task must call [`start`](Self::start) again.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.waiting().front().map(|(at, _)| *at)
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<(Instant, Waker)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.waiting).front().map(|(at, _)| *at)
     }
 }

@@ -10,7 +10,7 @@ use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -19,6 +19,7 @@ use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, connect};
+use crate::mutex::locked;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 
@@ -97,7 +98,7 @@ pub(crate) struct NewestPrimary(Arc<Mutex<Option<(NamedPrimary, Instant)>>>);
 impl NewestPrimary {
     /// Notes the answer of a sentinel. Fails if it is out of date.
     fn check(&self, named: NamedPrimary, now: Instant) -> io::Result<NamedPrimary> {
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = locked(&self.0);
         newest.take_if(|(_, at)| *at + REMEMBERED <= now);
         match (&*newest, named.epoch) {
             (Some(_), None) => {}

@@ -8,7 +8,7 @@ use core::convert::Infallible;
 use core::task::Context;
 use core::time::Duration;
 use core::{fmt, mem};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Instant as Monotonic;
 
@@ -27,6 +27,7 @@ use crate::lock_state::{LockProgress, LockState};
 use crate::login::Provider;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
 use crate::metrics::Metrics;
+use crate::mutex::locked;
 use crate::relay::Relay;
 use crate::runtime::Runtime;
 use crate::tls::Tls;
@@ -168,14 +169,12 @@ impl ClientState {
     }
 
     pub(crate) fn names(&self) -> AllNames {
-        let names = self.names.lock();
-        Arc::clone(&names.unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&locked(&self.names))
     }
 
     /// Updates the names after the nodes of the cluster have changed.
     pub(crate) fn learn_names(&self, core: &CoreClient) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        *names = names_of(core);
+        *locked(&self.names) = names_of(core);
     }
 
     /// Starts an acquisition or a release, now or when the client's task runs. The result arrives in
@@ -362,15 +361,11 @@ impl ClientState {
     }
 
     pub(crate) fn connections(&self) -> MutexGuard<'_, Vec<Transport>> {
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        locked(&self.connections)
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
-        // The lints forbid everything that could panic under the mutex, except a failed allocation. Even then, the core can
-        // end all locks by its timers.
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.shared)
     }
 
     /// Empties the inbox, calls `work` with the core and the current time, and then wakes the tasks that it has named.

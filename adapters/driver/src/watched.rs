@@ -4,9 +4,11 @@ use core::fmt;
 use core::future::{Future, poll_fn};
 use core::mem;
 use core::task::{Context, Poll, Waker};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use smallvec::SmallVec;
+
+use crate::mutex::locked;
 
 /// Tasks to wake. Usually one or two.
 pub(crate) type Wakers = SmallVec<[Waker; 2]>;
@@ -127,7 +129,7 @@ impl<S> Watched<S> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents<S>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.inner)
     }
 }
 
