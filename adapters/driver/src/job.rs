@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
+    CommandError, FencingToken, Keys, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
 };
 
 use crate::client::{Client, LockStatus};
@@ -245,7 +245,7 @@ impl Job {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard));
                     };
-                    return Err(self.in_doubt(doubt, began));
+                    return Err(self.in_doubt(keys, doubt, began));
                 }
                 Err(error) => error,
             };
@@ -267,7 +267,7 @@ impl Job {
                 if let Some(doubt) = doubt.filter(|_| !refused.is_final())
                     && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
                 {
-                    return Err(self.in_doubt(doubt, began));
+                    return Err(self.in_doubt(keys, doubt, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
@@ -288,18 +288,14 @@ impl Job {
     }
 
     /// The error of a host that does not know whether the job is done, and has waited since `began`.
-    fn in_doubt(&self, doubt: Doubt, began: Instant) -> AcquireError {
+    fn in_doubt(&self, keys: &Keys, doubt: Doubt, began: Instant) -> AcquireError {
         let waited = self.now().saturating_duration_since(began);
-        match self.request.refusal(waited) {
-            Ok(mut refusal) => {
-                (refusal.problems, refusal.held_here) = (doubt.problems, false);
-                if doubt.marks_end <= self.now() {
-                    AcquireError::MayBeDone { refusal }
-                } else {
-                    AcquireError::Unreachable { refusal }
-                }
-            }
-            Err(error) => error.into(),
+        let mut refusal = self.request.refusal_of(keys, waited);
+        (refusal.problems, refusal.held_here) = (doubt.problems, false);
+        if doubt.marks_end <= self.now() {
+            AcquireError::MayBeDone { refusal }
+        } else {
+            AcquireError::Unreachable { refusal }
         }
     }
 

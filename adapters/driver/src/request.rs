@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorlock_core::{
     AcquireRequest, Detached, Fairness, Instant, Keys, KeysError, RequestError, Ttl, Wait,
-    event::{AcquireFailed, AcquireFailure, Acquired},
+    event::{AcquireFailed, AcquireFailure},
 };
 use tracing::warn;
 
@@ -135,9 +135,13 @@ impl Request {
     /// # Errors
     /// There are no keys, or one is there twice.
     pub fn refusal(&self, waited: Duration) -> Result<Refusal, KeysError> {
+        Ok(self.refusal_of(self.keys()?, waited))
+    }
+
+    /// Like [`refusal`](Self::refusal), for a caller that has checked the keys.
+    pub(crate) fn refusal_of(&self, keys: &Keys, waited: Duration) -> Refusal {
         let client = &self.handle.state;
-        let keys = self.keys()?;
-        Ok(Refusal {
+        Refusal {
             keys: keys.clone(),
             shard: self.handle.shard().cloned(),
             waited,
@@ -146,7 +150,7 @@ impl Request {
             problems: Box::new([]),
             held_here: client.lock().core.holds_any(keys),
             had_ticket: self.adopts.is_some(),
-        })
+        }
     }
 
     /// Acquires the lock. `wait` takes the current time and returns how long to try.
@@ -159,7 +163,8 @@ impl Request {
         match (outcome, lost) {
             (Outcome::Granted(acquired), None) => {
                 pending.wanted = false;
-                Ok(pending.guard(&acquired))
+                let (handle, state) = (Arc::clone(&self.handle), Arc::clone(&pending.state));
+                Ok(Guard::new(handle, state, &acquired))
             }
             (Outcome::Invalid(fault), _) => {
                 pending.wanted = false;
@@ -252,16 +257,8 @@ impl PendingLock<'_> {
         .await
     }
 
-    fn guard(&self, acquired: &Acquired) -> Guard {
-        let handle = Arc::clone(&self.request.handle);
-        Guard::new(handle, Arc::clone(&self.state), acquired)
-    }
-
     fn refused(&self, failed: AcquireFailed, waited: Duration) -> AcquireError {
-        let mut refusal = match self.request.refusal(waited) {
-            Ok(refusal) => refusal,
-            Err(error) => return error.into(),
-        };
+        let mut refusal = self.request.refusal_of(&self.state.keys, waited);
         refusal.problems = named(&self.request.handle.state.names(), failed.problems).into();
         match failed.reason {
             AcquireFailure::Closed => AcquireError::Closed,
