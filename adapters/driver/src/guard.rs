@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select};
 use quorlock_core::{
     FencingToken, Keys, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
-    event::{Acquired, NodeVerdict, ReleaseReport, Released, Verdict},
+    event::{Acquired, NodeVerdict, ReleaseReport, Verdict},
 };
 
 use crate::error::{Lost, LostCause};
@@ -109,12 +109,24 @@ impl Guard {
         };
         self.is_released = true;
         client.relay.wake_all();
+        let (verdict, lost) = match released.verdict {
+            Verdict::ExpiredEarlier => (Verdict::ExpiredEarlier, self.loss_in(released.report)),
+            Verdict::Unverified { until } => {
+                let until = client.clock.deadline(until);
+                (Verdict::Unverified { until }, None)
+            }
+            Verdict::Verified => (Verdict::Verified, None),
+        };
+        let names = client.names();
         let errors = self.state.read(|it| it.failures().errors.clone());
-        let mut release = Release::new(&released, errors, client);
-        if released.verdict == Verdict::ExpiredEarlier {
-            release.lost = self.loss_in(released.report);
+        Release {
+            verdict,
+            lost,
+            errors: named(&names, errors),
+            report: released.report,
+            names,
+            is_cluster: client.is_cluster,
         }
-        release
     }
 
     /// The loss that a renewal has shown, or that these answers to the release show. Answers after the end of validity show
@@ -417,25 +429,6 @@ pub struct Release {
 }
 
 impl Release {
-    fn new(released: &Released, errors: Vec<(NodeId, ServerError)>, client: &ClientState) -> Self {
-        let verdict = match released.verdict {
-            Verdict::ExpiredEarlier => Verdict::ExpiredEarlier,
-            Verdict::Unverified { until } => Verdict::Unverified {
-                until: client.clock.deadline(until),
-            },
-            Verdict::Verified => Verdict::Verified,
-        };
-        let names = client.names();
-        Self {
-            verdict,
-            lost: None,
-            errors: named(&names, errors),
-            report: released.report,
-            names,
-            is_cluster: client.is_cluster,
-        }
-    }
-
     /// The result if the client's task has ended and can't report one.
     fn unknown(until: Instant, names: AllNames) -> Self {
         Self {
