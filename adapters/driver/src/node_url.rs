@@ -95,39 +95,29 @@ impl FromStr for NodeUrl {
 
     fn from_str(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
-        let (scheme, rest) = split_scheme(text);
-        let url = UrlParts::split(rest);
-        match &*scheme.to_ascii_lowercase() {
-            _ if is_list(text) => Err(UrlFault::List),
-            "redis" | "valkey" => url.and_then(|url| tcp(&url, None)),
-            "rediss" | "valkeys" => url.and_then(|url| tcp(&url, Some(encrypted()?))),
-            "redis+sentinel" | "valkey+sentinel" => url.and_then(|url| sentinel(&url, None)),
-            "rediss+sentinel" | "valkeys+sentinel" => {
-                url.and_then(|url| sentinel(&url, Some(encrypted()?)))
-            }
-            "unix" => unix(rest),
-            _ => Err(UrlFault::Scheme(scheme.to_owned())),
-        }
-        .map_err(|fault| UrlError {
+        parse(text).map_err(|fault| UrlError {
             url: redacted(text),
             fault,
         })
     }
 }
 
-/// TLS with the default settings.
-#[cfg(feature = "tls")]
-#[expect(
-    clippy::unnecessary_wraps,
-    reason = "without the feature `tls`, this function returns an error"
-)]
-fn encrypted() -> Result<Tls, UrlFault> {
-    Ok(Tls::new())
-}
-
-#[cfg(not(feature = "tls"))]
-const fn encrypted() -> Result<Tls, UrlFault> {
-    Err(UrlFault::Tls)
+fn parse(text: &str) -> Result<NodeUrl, UrlFault> {
+    let (scheme, rest) = split_scheme(text);
+    let url = UrlParts::split(rest);
+    #[cfg(feature = "tls")]
+    let tls = Ok(Tls::new());
+    #[cfg(not(feature = "tls"))]
+    let tls = Err(UrlFault::Tls);
+    match &*scheme.to_ascii_lowercase() {
+        _ if is_list(text) => Err(UrlFault::List),
+        "redis" | "valkey" => tcp(&url?, None),
+        "rediss" | "valkeys" => tcp(&url?, Some(tls?)),
+        "redis+sentinel" | "valkey+sentinel" => sentinel(&url?, None),
+        "rediss+sentinel" | "valkeys+sentinel" => sentinel(&url?, Some(tls?)),
+        "unix" => unix(rest),
+        _ => Err(UrlFault::Scheme(scheme.to_owned())),
+    }
 }
 
 /// Splits the scheme from the rest. Text without a scheme is a host, or the path of a socket.
