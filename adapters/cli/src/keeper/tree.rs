@@ -1,6 +1,6 @@
 //! The processes of the command: finds, signals and kills them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -159,17 +159,21 @@ pub(super) fn kill_descendants(shared: Option<Pid>) -> Option<Pid> {
 
 /// All descendants of this process, parents first. Processes that start or end during the call may be missing.
 pub(super) fn descendants() -> Vec<Pid> {
-    let mut found = vec![getpid()];
-    let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
-        next += 1;
-        match children(parent) {
-            Ok(children) => found.extend(children),
-            Err(_) if next == 1 => return descendants_by_parent(),
-            Err(_) => {} // the process has ended
-        }
+    match children(getpid()) {
+        // an error for a descendant means that it has ended
+        Ok(own) => with_descendants(own, |pid| children(pid).unwrap_or_default()),
+        Err(_) => descendants_by_parent(),
     }
-    found.split_off(1)
+}
+
+/// Adds the children of each process in `found`, their children, and so on.
+fn with_descendants(mut found: Vec<Pid>, children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
+    let mut next = 0;
+    while let Some(&parent) = found.get(next) {
+        found.extend(children(parent));
+        next += 1;
+    }
+    found
 }
 
 /// The children of a process. Only some kernels list them (`CONFIG_PROC_CHILDREN`).
@@ -186,24 +190,15 @@ fn children(of: Pid) -> io::Result<Vec<Pid>> {
 /// Like [`descendants`], but reads the parent of every process of the machine.
 fn descendants_by_parent() -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let parents: Vec<(Pid, Pid)> = numbers
-        .filter_map(Pid::from_raw)
-        .filter_map(|pid| Some((pid, parent(pid)?)))
-        .collect();
-    let mut found = vec![getpid()];
-    let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
-        next += 1;
-        let children = parents.iter().filter(|(_, its)| *its == parent);
-        found.extend(children.map(|(pid, _)| *pid));
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let mut by_parent: HashMap<Pid, Vec<Pid>> = HashMap::new();
+    for pid in pids.filter_map(Pid::from_raw) {
+        if let Some([Some(parent), ..]) = numbers(pid) {
+            by_parent.entry(parent).or_default().push(pid);
+        }
     }
-    found.split_off(1)
-}
-
-fn parent(of: Pid) -> Option<Pid> {
-    let [parent, ..] = numbers(of)?;
-    parent
+    let children = |pid| by_parent.get(&pid).cloned().unwrap_or_default();
+    with_descendants(children(getpid()), children)
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.
