@@ -13,7 +13,7 @@ use rustix::process::{
 };
 
 use super::link::{Assignment, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
-use super::tree::{ProcessTree, descendants};
+use super::tree::{CommandState, ProcessTree, descendants};
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
@@ -84,7 +84,6 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         deadline: job.deadline,
         job,
         tree,
-        command: CommandState::Running,
         announce: None,
         quorlock: getppid(),
         orders,
@@ -107,15 +106,6 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
     serde_json::from_str(&line).ok()
 }
 
-/// The state of the command itself, without its descendants.
-#[derive(Clone, Copy, Debug)]
-enum CommandState {
-    Running,
-    /// Stopped, for example by Ctrl-Z.
-    Stopped,
-    Ended(WaitStatus),
-}
-
 /// Why the keeper is ending all processes.
 #[derive(Clone, Copy, Debug)]
 enum Reason {
@@ -129,7 +119,6 @@ enum Reason {
 struct Supervision {
     job: Assignment,
     tree: ProcessTree,
-    command: CommandState,
     /// When to report that the command has left processes running.
     announce: Option<Moment>,
 
@@ -178,7 +167,7 @@ impl Supervision {
                 self.pass_on(signal);
             }
         }
-        let status = match self.command {
+        let status = match self.tree.state {
             CommandState::Ended(status) => status.as_raw(),
             CommandState::Running | CommandState::Stopped => 0,
         };
@@ -202,10 +191,10 @@ impl Supervision {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
                 Ok(Some((pid, status))) if pid == self.tree.command => {
                     if status.stopped() {
-                        self.command = CommandState::Stopped;
+                        self.tree.state = CommandState::Stopped;
                         self.stop_or_continue_quorlock(Signal::TSTP);
                     } else if status.continued() {
-                        self.command = CommandState::Running;
+                        self.tree.state = CommandState::Running;
                         self.stop_or_continue_quorlock(Signal::CONT);
                     } else {
                         self.command_ended(status);
@@ -230,7 +219,7 @@ impl Supervision {
                 Err(_) => return false,
             }
         }
-        if !self.tree.command_has_ended {
+        if !self.tree.command_has_ended() {
             return true;
         }
         let left = self.left_running();
@@ -256,8 +245,7 @@ impl Supervision {
     }
 
     fn command_ended(&mut self, status: WaitStatus) {
-        self.command = CommandState::Ended(status);
-        self.tree.command_has_ended = true;
+        self.tree.state = CommandState::Ended(status);
         if status.signaled() {
             // a signal that kills a script must also end its steps
             self.end(self.job.kill_after);
@@ -304,7 +292,7 @@ impl Supervision {
         };
         if now >= next {
             if self.ending.is_none() {
-                let while_suspended = matches!(self.command, CommandState::Stopped);
+                let while_suspended = matches!(self.tree.state, CommandState::Stopped);
                 self.ending = Some(Reason::Deadline { while_suspended });
                 // `quorlock` is stopped too, and must continue to report this
                 self.stop_or_continue_quorlock(Signal::CONT);
@@ -371,7 +359,7 @@ impl Supervision {
     fn on_signal(&mut self, signal: Signal) {
         let got = self.got.remove(&signal.as_raw());
         if signal == Signal::CONT {
-            if matches!(self.command, CommandState::Stopped) {
+            if matches!(self.tree.state, CommandState::Stopped) {
                 self.tree.signal_all(signal);
             }
         } else if let Some(witness) = &mut self.witness {

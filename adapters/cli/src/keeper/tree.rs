@@ -13,7 +13,8 @@ use std::process::Command;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, RawPid, Signal, getpgid, getpgrp, getpid, getsid, kill_process, kill_process_group,
+    Pid, RawPid, Signal, WaitStatus, getpgid, getpgrp, getpid, getsid, kill_process,
+    kill_process_group,
 };
 
 use super::link::Assignment;
@@ -25,11 +26,19 @@ const ADOPTS: bool = cfg!(target_os = "linux");
 #[derive(Debug)]
 pub(super) struct ProcessTree {
     pub(super) command: Pid,
-    /// After the command has ended, its process id may belong to another process.
-    pub(super) command_has_ended: bool,
+    pub(super) state: CommandState,
     /// The process group of the terminal's job, which also contains other processes. `None` without a terminal: then the
     /// command has its own group.
     pub(super) terminal_job: Option<Pid>,
+}
+
+/// The state of the command itself, without its descendants.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CommandState {
+    Running,
+    /// Stopped, for example by Ctrl-Z.
+    Stopped,
+    Ended(WaitStatus),
 }
 
 impl ProcessTree {
@@ -70,13 +79,18 @@ impl ProcessTree {
         });
         Ok(Self {
             command: Pid::from_child(&started?),
-            command_has_ended: false,
+            state: CommandState::Running,
             terminal_job,
         })
     }
 
+    /// After the command has ended, its process id may belong to another process.
+    pub(super) const fn command_has_ended(&self) -> bool {
+        matches!(self.state, CommandState::Ended(_))
+    }
+
     pub(super) fn signal_command(&self, signal: Signal) {
-        if !self.command_has_ended {
+        if !self.command_has_ended() {
             let _ = kill_process(self.command, signal);
         }
     }
@@ -85,7 +99,7 @@ impl ProcessTree {
     /// pipeline.
     pub(super) fn signal_group(&self, signal: Signal) {
         match self.terminal_job {
-            None if !(ADOPTS && self.command_has_ended) => {
+            None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
             Some(_) if !ADOPTS => self.signal_command(signal),
