@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 
 use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
-use crate::keeper::{Assignment, FromKeeper, JobEnded, Keeper, ToKeeper};
+use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper};
 use crate::report::{LostLine, Report, RunEvent};
 use crate::signals::Signals;
 
@@ -169,19 +169,18 @@ fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> 
     let dead_at = now.checked_sub(ago).unwrap_or(now);
     let until = guard.valid_until();
     let is_lost = dead_at >= until || now < until && !guard.is_held();
+    let suspended = ended.ending == Some(Ending::Suspended);
+    let by_deadline = suspended || ended.ending == Some(Ending::Deadline);
     let in_time = |part: &Part<Lost>| {
-        part.told.cause == LostCause::Expired
-            && dead_at < part.told.valid_until
-            && !ended.by_deadline
+        part.told.cause == LostCause::Expired && dead_at < part.told.valid_until && !by_deadline
     };
     let (keys, cause, valid_until) = match lost.filter(|part| !in_time(part)) {
         Some(Part { keys, told, .. }) => (keys, Some(told.cause), told.valid_until),
-        None if ended.by_deadline || is_lost => {
+        None if by_deadline || is_lost => {
             let ends_first = guard.parts().iter().min_by_key(|part| part.remaining())?;
             (ends_first.keys().clone(), None, ends_first.valid_until())
         }
         None => return None,
     };
-    let suspended = ended.while_suspended;
     Some(LostLine::new(keys, cause, suspended, dead_at, valid_until))
 }

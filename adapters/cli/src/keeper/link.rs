@@ -61,12 +61,21 @@ pub(crate) enum FromKeeper {
 pub(crate) struct JobEnded {
     /// The status of the command, as `wait` returns it.
     pub(crate) status: i32,
-    /// Whether the keeper ended the command at the deadline.
-    pub(crate) by_deadline: bool,
-    /// Whether the command was stopped at that time, for example by Ctrl-Z. Then `quorlock` could not renew the lease.
-    pub(crate) while_suspended: bool,
+    /// Why the keeper has ended the processes, if it has.
+    pub(crate) ending: Option<Ending>,
     /// When the last process had ended.
     pub(crate) at: Moment,
+}
+
+/// Why the keeper ends all processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Ending {
+    /// The deadline has come.
+    Deadline,
+    /// The deadline has come while the command was stopped, for example by Ctrl-Z. So `quorlock` could not renew the lease.
+    Suspended,
+    /// `quorlock` or the command was killed, or `--background kill` is set.
+    Killed,
 }
 
 /// The command line that starts this program as a helper. `ps` shows it under `name`, so that `killall quorlock` does not

@@ -37,7 +37,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use crate::exit::{Exit, Failed};
 use crate::report::{self, Report, RunEvent, Unkillable};
 
-pub(crate) use link::{Assignment, FromKeeper, JobEnded, ToKeeper};
+pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
 
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";

@@ -12,7 +12,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
 };
 
-use super::link::{Assignment, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
+use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::tree::{CommandState, ProcessTree, descendants};
 use super::witness::Witness;
 use crate::args::Background;
@@ -106,15 +106,6 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
     serde_json::from_str(&line).ok()
 }
 
-/// Why the keeper is ending all processes.
-#[derive(Clone, Copy, Debug)]
-enum Reason {
-    /// The deadline has come. The command may have been stopped at that time.
-    Deadline { while_suspended: bool },
-    /// `quorlock` or the command was killed, or `--background kill` is set.
-    Killed,
-}
-
 #[derive(Debug)]
 struct Supervision {
     job: Assignment,
@@ -137,7 +128,7 @@ struct Supervision {
     /// Whether the deadline takes the number of processes into account.
     counted: bool,
     /// Set when the keeper has started to end all processes. A renewal does not stop that.
-    ending: Option<Reason>,
+    ending: Option<Ending>,
     told_unkillable: bool,
     /// The next pause between two attempts to kill all processes.
     pause: Duration,
@@ -171,14 +162,9 @@ impl Supervision {
             CommandState::Ended(status) => status.as_raw(),
             CommandState::Running | CommandState::Stopped => 0,
         };
-        let (by_deadline, while_suspended) = match self.ending {
-            Some(Reason::Deadline { while_suspended }) => (true, while_suspended),
-            Some(Reason::Killed) | None => (false, false),
-        };
         self.tell(&FromKeeper::Ended(JobEnded {
             status,
-            by_deadline,
-            while_suspended,
+            ending: self.ending,
             at: Moment::now(),
         }));
         Ok(())
@@ -261,7 +247,7 @@ impl Supervision {
     /// Sends `SIGTERM` to all processes now, and `SIGKILL` after `patience`.
     fn end(&mut self, patience: Duration) {
         if self.ending.is_none() {
-            self.ending = Some(Reason::Killed);
+            self.ending = Some(Ending::Killed);
             self.deadline.kill = self.deadline.kill.min(Moment::now().after(patience));
             self.terminate();
         }
@@ -292,8 +278,10 @@ impl Supervision {
         };
         if now >= next {
             if self.ending.is_none() {
-                let while_suspended = matches!(self.tree.state, CommandState::Stopped);
-                self.ending = Some(Reason::Deadline { while_suspended });
+                self.ending = Some(match self.tree.state {
+                    CommandState::Stopped => Ending::Suspended,
+                    CommandState::Running | CommandState::Ended(_) => Ending::Deadline,
+                });
                 // `quorlock` is stopped too, and must continue to report this
                 self.stop_or_continue_quorlock(Signal::CONT);
             }
