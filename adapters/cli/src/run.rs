@@ -15,14 +15,13 @@ use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys};
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
 use crate::console::{Console, start_log};
-use crate::deadline::{DeadlineRule, TTL_MIN};
+use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
-use crate::keeper::Assignment;
 use crate::nodes::{self, GroupKeys};
 use crate::report::{
     self, AcquiredLine, DoneLine, KeyNames, Millis, ReleasedLine, Report, RunEvent, unix_millis,
 };
-use crate::supervise::{Ended, Supervisor, deadline};
+use crate::supervise::{Ended, Supervisor};
 
 /// How long `quorlock` waits for all nodes to confirm the release.
 const CLOSE: Duration = Duration::from_secs(2);
@@ -126,13 +125,10 @@ async fn session(
         }
     }
     report.settle(FIRST_LINES);
-    let ended = run_command(args, &guard, until, &mut supervisor, report).await;
-    let was_lost = match &ended {
-        Ok(Ended { lost, .. }) => lost.clone(),
-        Err(_) => None,
-    };
-    if let Some(lost) = &was_lost {
-        report.say(&RunEvent::Lost(lost.clone()));
+    let variables = variables(&guard, until);
+    let ended = supervisor.run(args, variables, &guard, report).await;
+    if let Some(lost) = ended.as_ref().ok().and_then(|ended| ended.lost.clone()) {
+        report.say(&RunEvent::Lost(lost));
     }
     let done = Instant::now();
     let held = done.saturating_duration_since(held_since);
@@ -156,8 +152,8 @@ async fn session(
         let released = ReleasedLine::new(part, &unconfirmed, held, extensions);
         report.say(&RunEvent::Released(released));
     }
-    let Ended { status, .. } = ended?;
-    if was_lost.is_some() {
+    let Ended { status, lost } = ended?;
+    if lost.is_some() {
         return Ok(Exit::LOST);
     }
     match release.parts.iter().find(|part| part.told.lost.is_some()) {
@@ -272,34 +268,8 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
     Failed::new(exit, error)
 }
 
-/// Starts the command and waits for its end. `until` is the end of the first lease.
-async fn run_command(
-    args: &RunArgs,
-    guard: &MultiGuard,
-    until: u64,
-    supervisor: &mut Supervisor,
-    report: &Report,
-) -> Result<Ended, Failed> {
-    let rule = DeadlineRule {
-        ttl: args.ttl(),
-        kill_after: args.kill_after,
-    };
-    let Some(deadline) = deadline(guard, rule) else {
-        let error = "the lock was lost: it expired before the command could be started";
-        return Err(Failed::new(Exit::LOST, error));
-    };
-    let job = Assignment {
-        command: args.command.clone(),
-        variables: variables(guard, until),
-        background: args.background,
-        kill_after: args.kill_after,
-        deadline,
-    };
-    supervisor.run(job, guard, rule, report).await
-}
-
 /// The changes to the environment of the command. A variable without a value is removed, because it may contain passwords,
-/// or come from an outer `quorlock run`.
+/// or come from an outer `quorlock run`. `until` is the end of the first lease.
 fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, Option<OsString>)> {
     let all: Vec<(&Bytes, Option<FencingToken>)> = guard.tokens().collect();
     let [key, owner, token, keys, tokens] = if let ([part], [(key, token)]) = (guard.parts(), &*all)

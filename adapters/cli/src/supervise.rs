@@ -2,6 +2,7 @@
 
 use core::pin::pin;
 use core::time::Duration;
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -12,6 +13,7 @@ use quorlock_tokio::{Lost, LostCause};
 use rustix::process::Signal;
 use tokio::net::UnixStream;
 
+use crate::args::RunArgs;
 use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
 use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper};
@@ -73,16 +75,28 @@ impl Supervisor {
     /// Runs the command, and waits until all its processes have ended.
     ///
     /// # Errors
-    /// The command can't be started, or the keeper was killed.
+    /// The lock has expired already, the command can't be started, or the keeper was killed.
     pub(crate) async fn run(
         &mut self,
-        job: Assignment,
+        args: &RunArgs,
+        variables: Vec<(String, Option<OsString>)>,
         guard: &MultiGuard,
-        rule: DeadlineRule,
         report: &Report,
     ) -> Result<Ended, Failed> {
-        let program = job.command.first().cloned().unwrap_or_default();
-        let mut told = job.deadline;
+        let (ttl, kill_after) = (args.ttl(), args.kill_after);
+        let rule = DeadlineRule { ttl, kill_after };
+        let Some(mut told) = deadline(guard, rule) else {
+            let error = "the lock was lost: it expired before the command could be started";
+            return Err(Failed::new(Exit::LOST, error));
+        };
+        let program = args.command.first().cloned().unwrap_or_default();
+        let job = Assignment {
+            command: args.command.clone(),
+            variables,
+            background: args.background,
+            kill_after,
+            deadline: told,
+        };
         self.keeper.tell(&ToKeeper::Start(job)).await;
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
@@ -138,7 +152,7 @@ impl Supervisor {
 }
 
 /// The current deadline of the command; `None` if the lock is lost.
-pub(crate) fn deadline(guard: &MultiGuard, rule: DeadlineRule) -> Option<Deadline> {
+fn deadline(guard: &MultiGuard, rule: DeadlineRule) -> Option<Deadline> {
     // the clock is read first: otherwise the deadline could be too late
     let now = Moment::now();
     let left = guard.remaining();
