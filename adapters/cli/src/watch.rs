@@ -107,9 +107,6 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
 fn is_closed(pipe: &impl AsFd) -> bool {
     let at_once = Timespec::default();
     let mut pipe = [PollFd::new(pipe, PollFlags::empty())];
-    let has_news = poll(&mut pipe, Some(&at_once)).is_ok_and(|news| news > 0);
-    has_news
-        && pipe[0]
-            .revents()
-            .intersects(PollFlags::ERR | PollFlags::HUP)
+    let closed = PollFlags::ERR | PollFlags::HUP;
+    poll(&mut pipe, Some(&at_once)).is_ok() && pipe[0].revents().intersects(closed)
 }
