@@ -64,35 +64,33 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
     if args.nodes.cluster {
         return Err(Failed::usage(ConfigError::ClusterStrict));
     }
-    let groups = NodeGroup::all(&args.nodes)?;
-    let (mut nodes, mut names) = (Vec::new(), Vec::new());
-    for group in &groups {
-        for node in group.nodes(&args.nodes)? {
-            names.push((&group.shard, node.name().to_owned()));
-            nodes.push(node);
-        }
+    let mut groups = Vec::new();
+    for group in NodeGroup::all(&args.nodes)? {
+        groups.push(arm_group(group.nodes(&args.nodes)?, args));
     }
-    let asked = nodes.into_iter().map(|node| ask(node, args));
-    let answers = block_on(async { Ok(join_all(asked).await) })?;
-    // a server may vote in several shards, but only once in each
-    let mut known = HashMap::new();
-    let mut all = Vec::new();
-    for ((shard, node), answer) in names.into_iter().zip(answers) {
-        let outcome = answer.and_then(|(run_id, outcome)| {
-            if let Some(other) = known.insert((shard, run_id), node.clone()) {
-                let problem = Problem::SameServer(other.as_str().into());
-                return Err(io::Error::other(format!("it {problem}")));
-            }
-            Ok(outcome)
-        });
-        let failed = |error: io::Error| ArmOutcome::Failed {
-            error: error.to_string(),
-        };
-        let outcome = outcome.unwrap_or_else(failed);
-        all.push(Armed { node, outcome });
-    }
+    let all = block_on(async { Ok(join_all(groups).await.concat()) })?;
     let exit = exit_of(&all);
     Ok((all, exit))
+}
+
+/// Asks the nodes of one group. A server may vote in several groups, but only once in each.
+async fn arm_group(nodes: Vec<NodeUrl>, args: &ArmArgs) -> Vec<Armed> {
+    let answers = join_all(nodes.iter().map(|node| ask(node.clone(), args))).await;
+    let mut known = HashMap::new();
+    let mut all = Vec::new();
+    for (node, answer) in nodes.iter().map(NodeUrl::name).zip(answers) {
+        let failed = |error| ArmOutcome::Failed { error };
+        let outcome = match answer {
+            Ok((run_id, outcome)) => match known.insert(run_id, node) {
+                Some(other) => failed(format!("it {}", Problem::SameServer(other.into()))),
+                None => outcome,
+            },
+            Err(error) => failed(error.to_string()),
+        };
+        let node = node.to_owned();
+        all.push(Armed { node, outcome });
+    }
+    all
 }
 
 /// Sends the same script as a client does when it connects. Clients never set `bootstrap`.
@@ -142,20 +140,15 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
 }
 
 fn exit_of(nodes: &[Armed]) -> Exit {
-    let failed = |node: &Armed| {
-        matches!(
-            node.outcome,
-            ArmOutcome::Failed { .. } | ArmOutcome::OtherMaxTtl { .. }
-        )
-    };
-    let quarantined = |node: &Armed| matches!(node.outcome, ArmOutcome::Quarantined { .. });
-    if nodes.iter().any(failed) {
-        Exit::UNAVAILABLE
-    } else if nodes.iter().any(quarantined) {
-        Exit::NOT_YET
-    } else {
-        Exit::SUCCESS
+    let mut exit = Exit::SUCCESS;
+    for node in nodes {
+        match node.outcome {
+            ArmOutcome::Failed { .. } | ArmOutcome::OtherMaxTtl { .. } => return Exit::UNAVAILABLE,
+            ArmOutcome::Quarantined { .. } => exit = Exit::NOT_YET,
+            ArmOutcome::Votes => {}
+        }
     }
+    exit
 }
 
 impl fmt::Display for Armed {
