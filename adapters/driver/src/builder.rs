@@ -258,8 +258,7 @@ impl Builder {
         let connections = connections.map(|node| Transport::new(node.target().clone()));
         let connections = connections.collect();
         config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
-        let (cluster, cluster_tls) = cluster_of(self.seeds)?.unzip();
-        config.cluster = cluster;
+        config.cluster = cluster_of(&self.seeds)?;
         let cluster_node = config.cluster.as_mut().map(|cluster| &mut cluster.node);
         for node in config.nodes.iter_mut().chain(cluster_node) {
             node.client_name = Some(name.clone());
@@ -271,7 +270,7 @@ impl Builder {
         let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
         let mut state =
             ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);
-        state.cluster_tls = cluster_tls.flatten();
+        state.cluster_tls = self.seeds.first().and_then(|it| it.target().tls().cloned());
         state.provider = self.provider;
         let state = Arc::new(state);
         runtime.spawn(Box::pin(Driver::new(Arc::clone(&state))));
@@ -290,42 +289,37 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// The cluster that these nodes belong to, and its TLS settings; `None` without any nodes.
-fn cluster_of(seeds: Vec<NodeUrl>) -> Result<Option<(ClusterConfig, Option<Tls>)>, BuildError> {
-    let mut cluster: Option<(ClusterConfig, Option<Tls>)> = None;
-    for seed in seeds {
-        let fault = |fault| BuildError::Seed {
-            name: seed.name().to_owned(),
-            fault,
-        };
-        let (host, port, tls) = match seed.target() {
-            Target::Fixed(Address::Tcp { host, port, tls }) => (host, port, tls),
-            Target::Fixed(Address::Unix(_)) => return Err(fault(SeedFault::Unix)),
-            Target::Watched(_) => return Err(fault(SeedFault::Sentinels)),
-        };
-        let endpoint = Endpoint::new(host.as_str(), *port);
+/// The cluster that these nodes belong to; `None` without any nodes.
+fn cluster_of(seeds: &[NodeUrl]) -> Result<Option<ClusterConfig>, BuildError> {
+    let Some(first) = seeds.first() else {
+        return Ok(None);
+    };
+    let settings = |seed: &NodeUrl| {
         let mut node = seed.clone().into_config();
         node.name.clear();
-        let (cluster, _) = cluster.get_or_insert_with(|| {
-            let mut cluster = ClusterConfig::new([]);
-            cluster.node = node.clone();
-            (cluster, tls.clone())
-        });
-        if cluster.node != node {
-            return Err(fault(SeedFault::Differs));
-        }
+        node
+    };
+    let mut cluster = ClusterConfig::new([]);
+    cluster.node = settings(first);
+    for seed in seeds {
+        let endpoint = match seed.target() {
+            Target::Fixed(Address::Unix(_)) => Err(SeedFault::Unix),
+            Target::Watched(_) => Err(SeedFault::Sentinels),
+            _ if settings(seed) != cluster.node => Err(SeedFault::Differs),
+            Target::Fixed(Address::Tcp { host, port, .. }) => Ok(Endpoint::new(&**host, *port)),
+        };
+        let name = seed.name().to_owned();
+        let endpoint = endpoint.map_err(|fault| BuildError::Seed { name, fault })?;
         cluster.seeds.push(endpoint);
     }
-    Ok(cluster)
+    Ok(Some(cluster))
 }
 
 /// Random bytes from the system.
 fn random<const N: usize>() -> Result<[u8; N], BuildError> {
     let mut bytes = [0; N];
-    match getrandom::fill(&mut bytes) {
-        Ok(()) => Ok(bytes),
-        Err(error) => Err(BuildError::Random(io::Error::other(error))),
-    }
+    getrandom::fill(&mut bytes).map_err(|error| BuildError::Random(io::Error::other(error)))?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ impl NodeUrl {
         };
         let mut config = NodeConfig::new(name);
         config.database = database;
-        config.tls = target.uses_tls();
+        config.tls = target.tls().is_some();
         config.credentials = credentials;
         Self { target, config }
     }

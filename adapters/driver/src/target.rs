@@ -38,12 +38,12 @@ impl Target {
         }
     }
 
-    /// Whether connections to the node use TLS.
-    pub(crate) fn uses_tls(&self) -> bool {
+    /// The TLS settings for the node; `None` for connections without TLS.
+    pub(crate) fn tls(&self) -> Option<&Tls> {
         match self {
-            Self::Fixed(Address::Tcp { tls, .. }) => tls.is_some(),
-            Self::Fixed(Address::Unix(_)) => false,
-            Self::Watched(sentinels) => sentinels.tls.is_some(),
+            Self::Fixed(Address::Tcp { tls, .. }) => tls.as_ref(),
+            Self::Fixed(Address::Unix(_)) => None,
+            Self::Watched(sentinels) => sentinels.tls.as_ref(),
         }
     }
 
