@@ -237,7 +237,9 @@ impl FromStr for NodeGroup {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, urls) = text.split_once('=').unwrap_or_default();
         let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
-        if name.is_empty() || urls.iter().any(String::is_empty) {
+        // if the name is missing, the `=` is in a URL, and a password would be shown as the name or as a host
+        let is_url = name.contains("://") || name.contains('?');
+        if name.is_empty() || is_url || urls.iter().any(String::is_empty) {
             return Err("write a shard as NAME=URL[,URL]..");
         }
         if is_cut(&urls) {

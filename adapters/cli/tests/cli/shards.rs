@@ -91,13 +91,21 @@ fn the_environment_names_them_too() {
     assert!(both.stderr.contains("are both set"), "{}", both.stderr);
 }
 
+/// If a user forgets the name, a `=` in the URL must not make a name or a host of the password.
 #[test]
 fn what_is_no_shard_is_not_repeated() {
-    let mut command = quorlock();
-    command.args(["run", "--shard", "redis://:secret@a", "k", "--", "true"]);
-    let told = outcome(command);
-    assert_eq!(told.code(), 64);
-    let words = "--shard: write a shard as NAME=URL[,URL]..";
-    assert!(told.stderr.contains(words), "{}", told.stderr);
-    assert!(!told.stderr.contains("secret"), "{}", told.stderr);
+    for url in [
+        "redis://:secret@a",
+        "redis+sentinel://:secret@a/main?sentinel=b",
+        "redis://:secret=a:b@c",
+        "/run/redis?pass=secret",
+    ] {
+        let mut command = quorlock();
+        command.args(["run", "-w", "1s", "--shard", url, "k", "--", "true"]);
+        let told = outcome(command);
+        assert!(!told.stderr.contains("secret"), "{}", told.stderr);
+        assert_eq!(told.code(), 64);
+        let words = "--shard: write a shard as NAME=URL[,URL]..";
+        assert!(told.stderr.contains(words), "{}", told.stderr);
+    }
 }
