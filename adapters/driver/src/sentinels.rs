@@ -116,7 +116,7 @@ impl NewestPrimary {
 
     /// Whether any sentinel has answered so far.
     fn is_known(&self) -> bool {
-        self.0.lock().is_ok_and(|newest| newest.is_some())
+        locked(&self.0).is_some()
     }
 }
 
