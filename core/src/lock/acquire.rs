@@ -50,6 +50,10 @@ const MOST_TOKENS: u32 = 8;
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 const SLOW_NODE: Duration = Duration::from_millis(400);
 
+/// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
+/// other clients have about the same deadline.
+const FAIR_ROUNDS: u32 = 16;
+
 /// If a node has lacked replicas within this time, the key of another owner there is probably a grant that does not count either.
 const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 
@@ -295,11 +299,12 @@ impl Acquisition {
         }
     }
 
-    /// Whether the lock would give up before a new round can end. The last round may have met an outage that is over, so this
-    /// holds only in the last fifth of its time.
+    /// Whether the lock would give up before it can be granted. The last round may have met an outage that is over, so this holds
+    /// only in the last fifth of its time.
     pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
         let waited = cx.now.duration_since(self.requested);
-        self.request.wait.deadline() <= cx.now + (cx.round_took * 2).min(waited / 4)
+        let rounds = self.places.map_or(2, |_| FAIR_ROUNDS);
+        self.request.wait.deadline() <= cx.now + (cx.round_took * rounds).min(waited / 4)
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.

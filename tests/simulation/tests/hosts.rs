@@ -373,6 +373,17 @@ fn a_key_is_still_granted_if_requests_come_faster_than_they_are_served() {
     }
 }
 
+/// The first waiters of all clients are about to give up at the same time, and the nodes grant the lock only to the oldest one.
+#[test]
+fn a_fair_queue_still_grants_if_requests_come_faster_than_they_are_served() {
+    let world = Hosts::new(1, 0).distant(&[1]);
+    let clients = [(); 4].map(|()| world.builder().fairness(Fairness::QUEUE).build().unwrap());
+    let requests = clients.iter().cycle().take(3_000).map(|it| it.lock("hot"));
+    let results = stream_of_requests(&world, Duration::from_millis(1), requests.collect());
+    let granted = results.iter().flatten().count();
+    assert!(granted > 400, "{granted} grants");
+}
+
 /// Only the first waiter asks the nodes. When it gives up, the others have no time left for a round.
 #[test]
 fn all_waiters_of_a_client_report_the_holder() {
