@@ -1,29 +1,29 @@
 //! Acquires several locks, all or none: decides which lock to ask for, when to wait, and when to release locks.
 //!
 //! The locks are on nodes that do not know each other. The caller tries all locks at the same time. If one is refused, it
-//! releases all others *before* it waits for that one. When the lock is granted, it tries the others again.
+//! releases all others *before* it waits for that one. When that lock is granted, it asks for the others again.
 //!
 //! ```text
 //!   try all ──────────────── all granted ───────────────────────> acquired
 //!      │ one refused                                                  ▲
 //!      ▼                                                              │
-//!   give back all ──> pause ──> wait for that one ──> granted: try the others
+//!   give back all ──> pause ──> wait for that one ──> granted: ask for the others
 //!      ▲                                                              │ one refused
 //!      └──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! This can't deadlock, because a caller holds nothing while it waits, or only for a short time. (Of the four conditions in
-//! Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed order of the locks alone would
-//! avoid "circular wait", but callers would hold some locks for as long as they wait for others.)
+//! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after its first refusal, the caller
+//! keeps its granted locks and waits a short time for each later part, in the order of the parts. It only tries the parts before
+//! one that it holds, and starts over with the first part if they are refused. So if two callers have taken each other's lock,
+//! the one with the earlier part goes on.
 //!
-//! If two callers have taken each other's lock, both are refused, and that could repeat without end. So after its second refusal,
-//! each caller pauses for a random time before it waits. The pause can double after every further refusal, as for senders on an
-//! Ethernet. A caller may still lose many times, until its deadline.
+//! This can't deadlock, even if callers order their parts differently: a caller holds nothing while it waits, or only for a short
+//! time. (Of the four conditions in Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed
+//! order of the locks alone would avoid "circular wait", but callers would hold some locks for as long as they wait for others.)
 //!
-//! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after eight refusals, the caller
-//! keeps its granted locks and waits up to `patience` for each of the others, in the order of the parts. It only tries the parts
-//! before one that it holds, and starts over with the first part if they are refused. Without that order, such callers would wait
-//! for each other until their patience ends, again and again.
+//! Callers with different orders could refuse each other without end. So after its second refusal, each caller pauses for a random
+//! time before it waits. The pause can double after every further refusal, as for senders on an Ethernet. A caller may still lose
+//! many times, until its deadline.
 //!
 //! If a single try gets no answer within `patience`, the patience doubles: otherwise two slow parts would never be granted
 //! together. A caller that waits can't tell a slow part from a busy one, so every fifth round is still a single try.
@@ -45,11 +45,12 @@ const PACE_MAX: Duration = Duration::from_millis(100);
 /// How many times the longest pause doubles.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// After this many refusals, a caller that was granted a part also waits for the others for a while.
-const MOST_REFUSALS: u32 = 8;
+/// After this many refusals, a caller waits up to its whole patience for a part while it holds others. Each refusal less halves that
+/// time, because other callers can't get the held parts meanwhile.
+const FULL_PATIENCE_AFTER: u32 = 4;
 
-/// After [`MOST_REFUSALS`], one of this many rounds is still a single try. The number is odd, because a caller may
-/// wait for two parts in turns, and must try each of them.
+/// One of this many rounds is a single try. The number is odd, because a caller may wait for two parts in turns, and must try each
+/// of them.
 const TRY_EVERY: u32 = 5;
 
 /// An acquisition of several locks, all or none. The locks are its parts, numbered from 0. All callers should number their locks
@@ -81,6 +82,8 @@ const TRY_EVERY: u32 = 5;
 pub struct AllOrNothing {
     wait: Wait,
     patience: Duration,
+    /// How long the caller holds its parts in this round while it gets no further one.
+    hold_for: Duration,
     /// The state of the random number generator.
     random: u64,
     parts: Vec<Standing>,
@@ -152,13 +155,15 @@ impl AllOrNothing {
     ///
     /// Callers that may want the same locks need different seeds. Unless `wait` is [`Wait::Try`], a part counts as refused if it
     /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. The patience doubles
-    /// each time that a single try gets no answer. With [`Wait::Try`], the acquisition has no such limit, and ends when one part is
+    /// each time that a single try gets no answer. After the first refusal, the caller waits up to an eighth of it for a busy part, and
+    /// after the fourth up to all of it. With [`Wait::Try`], the acquisition has no such limit, and ends when one part is
     /// refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         let mut locks = Self {
             wait,
             patience,
+            hold_for: patience,
             random: seed,
             parts: vec![Standing::Idle; parts],
             phase: OverallState::Over,
@@ -249,10 +254,10 @@ impl AllOrNothing {
     fn due(&self) -> Option<Instant> {
         let due = match self.phase {
             OverallState::Gathering { since } => match self.wait {
-                Wait::Forever => since + self.patience,
+                Wait::Forever => since + self.hold_for,
                 Wait::Try => Instant::NEVER,
                 Wait::Until(deadline) => {
-                    since + self.patience.min(deadline.duration_since(since) / 2)
+                    since + self.hold_for.min(deadline.duration_since(since) / 2)
                 }
             },
             OverallState::Over | OverallState::Waiting { .. } => Instant::NEVER,
@@ -267,7 +272,16 @@ impl AllOrNothing {
 
     /// Whether the caller waits for the missing parts in this round, or tries them once.
     const fn waits_for_others(&self) -> bool {
-        self.retreats >= MOST_REFUSALS && self.retreats % TRY_EVERY != TRY_EVERY - 1
+        !self.retreats.is_multiple_of(TRY_EVERY)
+    }
+
+    /// Draws how long the caller holds its parts in the next round. If two callers wait for each other, one must give up first.
+    fn draw_hold(&mut self) -> Duration {
+        if !self.waits_for_others() {
+            return self.patience;
+        }
+        let longest = self.patience / (1 << FULL_PATIENCE_AFTER.saturating_sub(self.retreats));
+        longest.saturating_sub(self.up_to(longest / 4))
     }
 
     /// Asks for the parts that are neither held nor requested, unless all parts are held.
@@ -311,7 +325,7 @@ impl AllOrNothing {
 
     /// Releases all parts because this one was refused. Then waits for it or for the first part, or fails.
     fn retreat(&mut self, part: usize, is_final: bool) {
-        let starts_over = self.retreats >= MOST_REFUSALS && part < self.after_granted();
+        let starts_over = self.retreats > 0 && part < self.after_granted();
         for other in 0..self.parts.len() {
             if self.standing(other) != Standing::Idle {
                 self.set(other, Standing::Idle);
@@ -328,9 +342,9 @@ impl AllOrNothing {
             Wait::Forever | Wait::Try => until,
         };
         self.retreats = self.retreats.saturating_add(1);
-        if starts_over {
-            self.wait_for(0);
-        } else if until == self.now {
+        self.hold_for = self.draw_hold();
+        let part = if starts_over { 0 } else { part };
+        if until == self.now {
             self.wait_for(part);
         } else {
             self.phase = OverallState::Pausing { part, until };

@@ -47,9 +47,9 @@ where
 ///
 /// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
 /// callers can't block each other, whatever the order of their keys. This repeats until the deadline, and a part may be granted
-/// and released many times. After eight refusals, the client holds the granted parts while it waits for the others, in an
-/// order that all clients share, and up to a second for each. That time doubles whenever the nodes of a part take longer to answer
-/// a single try.
+/// and released many times. After the first refusal, the client holds the granted parts for a short time while it waits for
+/// the others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
+/// refusals. It also doubles whenever the nodes of a part take more than a second to answer a single try.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant.

@@ -76,11 +76,43 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
     // by itself: it knows the deadline
     assert_eq!(locks.poll_timeout(), None);
     locks.handle_granted(at(100), 1);
-    let tries = [0, 2].map(|part| ask(part, Wait::Try));
-    assert_eq!(orders(&mut locks), tries);
+    // it tries the earlier part, and waits a short time for the later one
+    let others = orders(&mut locks);
+    let until = Wait::Until(locks.poll_timeout().unwrap());
+    assert_eq!(others, [ask(0, Wait::Try), ask(2, until)]);
     locks.handle_granted(at(101), 0);
     locks.handle_granted(at(101), 2);
     assert_eq!(orders(&mut locks), [PartStep::Acquired]);
+}
+
+/// Other callers can't get the first part while this one waits for the second.
+#[test]
+fn a_busy_part_is_waited_for_longer_after_each_refusal() {
+    let mut locks = locks(2, Wait::Forever);
+    let mut now = at(0);
+    for (most, waits) in [
+        (125, true),
+        (250, true),
+        (500, true),
+        (1_000, true),
+        (1_000, false),
+        (1_000, true),
+    ] {
+        locks.handle_refused(now, 0, Refused::Lost);
+        orders(&mut locks);
+        now = locks.poll_timeout().unwrap_or(now);
+        locks.handle_timeout(now);
+        orders(&mut locks);
+        locks.handle_granted(now, 0);
+        let (asked, until) = (orders(&mut locks), locks.poll_timeout().unwrap());
+        let wait = if waits { Wait::Until(until) } else { Wait::Try };
+        assert_eq!(asked, [ask(1, wait)]);
+        let held_for = until.duration_since(now).as_millis();
+        assert!(
+            (most * 3 / 4..=most).contains(&held_for),
+            "{held_for} ms of {most}"
+        );
+    }
 }
 
 #[test]

@@ -384,6 +384,35 @@ fn a_fair_queue_still_grants_if_requests_come_faster_than_they_are_served() {
     assert!(granted > 400, "{granted} grants");
 }
 
+/// Each transfer needs two of five accounts, which are two locks. If both were only tried, the transfers would refuse each other.
+#[test]
+fn transfers_between_a_few_accounts_are_granted() {
+    let world = Hosts::new(1, 0).distant(&[1]);
+    let clients = [(); 4].map(|()| world.builder().build().unwrap());
+    let mut random = fastrand::Rng::with_seed(0);
+    let transfer = |client: &Client| {
+        let accounts = random.choose_multiple(["a", "b", "c", "d", "e"], 2);
+        let request = MultiRequest::new(accounts.into_iter().map(|it| client.lock(it)));
+        world.run({
+            let clock = world.clone();
+            async move { clock.sleep(clock.random(Duration::from_millis(18))).await }
+        });
+        world.spawn(async {
+            request
+                .acquire_within(Duration::from_millis(500))
+                .await
+                .is_ok()
+        })
+    };
+    let transfers: Vec<_> = clients.iter().cycle().take(500).map(transfer).collect();
+    let granted = transfers
+        .into_iter()
+        .map(|it| world.run(it))
+        .filter(|it| *it)
+        .count();
+    assert!(granted > 450, "{granted} grants");
+}
+
 /// Only the first waiter asks the nodes. When it gives up, the others have no time left for a round.
 #[test]
 fn all_waiters_of_a_client_report_the_holder() {
