@@ -18,16 +18,15 @@ use std::collections::HashSet;
 
 use self::world::World;
 
-/// Every order of events, so deep.
+/// The test tries every order of this many events.
 const DEPTH: usize = 44;
 
-/// How long one waits for a key while it holds others.
+/// How long a caller waits for a key while it holds others.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Two want two keys in crossed order. In every state that can be reached in so many steps, one of them is done or
-/// something can still happen.
+/// Two callers want two keys in crossed order. In every state that they can reach, both are done or a further step is possible.
 #[test]
-fn in_every_order_of_events_somebody_gets_on() {
+fn no_order_of_events_leads_to_a_deadlock() {
     let first = World::new(2, &[vec![0, 1], vec![1, 0]], 1, Duration::MAX, 0);
     let mut known = HashSet::from([first.clone()]);
     let mut reached = vec![first];
@@ -57,9 +56,9 @@ fn in_every_order_of_events_somebody_gets_on() {
     );
 }
 
-/// Many want two or three keys of five, again and again; what happens next is drawn.
+/// Twelve callers want two or three of five keys, ten times each. Events happen in a random order.
 #[test]
-fn in_a_crowd_everybody_gets_his_turn() {
+fn each_caller_of_a_crowd_gets_its_keys() {
     for seed in 0..20 {
         let mut random = Random(seed);
         let wanted: Vec<Vec<usize>> = (0..12).map(|_| keys(&mut random)).collect();
@@ -79,10 +78,9 @@ fn in_a_crowd_everybody_gets_his_turn() {
     }
 }
 
-/// The worst of schedules: all links take the same time, so that two bundles are refused again and again at the same
-/// moment. Chance sets them apart.
+/// All messages take the same time, so two callers are refused at the same moment. Only their random pauses separate them.
 #[test]
-fn two_in_step_do_not_go_on_for_ever() {
+fn two_callers_do_not_refuse_each_other_without_end() {
     let mut longest = 0;
     for seed in 0..500 {
         let mut world = World::new(2, &[vec![0, 1], vec![1, 0]], 1, PATIENCE, seed);

@@ -1,4 +1,4 @@
-//! Bundles, a table of owners, and messages in between that take as long as the test wants.
+//! Callers, a table of owners, and the messages between them. The test decides when a message arrives.
 
 use std::collections::VecDeque;
 
@@ -6,40 +6,40 @@ use core::time::Duration;
 use quorlock_core::{Instant, Wait};
 use quorlock_groups::{AllOrNothing, PartStep, Refused};
 
-/// Bundles that want the same keys.
+/// Callers that want the same keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct World {
     now: Instant,
-    /// How long an actor waits for a part while it holds others.
+    /// How long a caller waits for a part while it holds others.
     patience: Duration,
-    actors: Vec<Actor>,
-    /// By key: who has it, and who waits in line.
-    table: Vec<(Option<usize>, Line)>,
+    callers: Vec<Caller>,
+    /// The owner and the waiters of each key.
+    table: Vec<(Option<usize>, Waiters)>,
 }
 
-/// The actors that wait for a key, with the numbers of their questions.
-type Line = VecDeque<(usize, usize)>;
+/// The callers that wait for a key, with the numbers of their requests.
+type Waiters = VecDeque<(usize, usize)>;
 
-/// Who wants some keys.
+/// A caller that wants several keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Actor {
+struct Caller {
     locks: AllOrNothing,
     parts: Vec<Part>,
     has_all: bool,
-    /// How often it will want all anew.
+    /// How many more times it will acquire its keys.
     to_go: usize,
 }
 
-/// A part of a locks, and its connection: what is sent first arrives first.
+/// One key of a caller, and its connection. Messages arrive in the order in which they were sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Part {
     key: usize,
-    /// What the actor believes.
+    /// The caller has been told that it has the key.
     is_held: bool,
-    /// Counts questions, so that the answer to one that was cancelled is known by it.
+    /// The number of the last request. Answers to earlier ones are ignored.
     asked: usize,
     requests: VecDeque<Request>,
-    /// The number of the question, and whether it was granted.
+    /// The number of the request, and whether it was granted.
     answers: VecDeque<(usize, bool)>,
 }
 
@@ -53,17 +53,17 @@ enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {
     /// The first answer of a part arrives.
-    Said { actor: usize, part: usize },
-    /// Who has all has done his work.
-    Finish { actor: usize },
+    Answer { caller: usize, part: usize },
+    /// A caller that has all its keys ends its work.
+    Finish { caller: usize },
     /// The first request of a part arrives.
-    Request { actor: usize, part: usize },
+    Request { caller: usize, part: usize },
     /// A pause is over.
-    Timeout { actor: usize },
+    Timeout { caller: usize },
 }
 
 impl World {
-    /// One actor for each list of keys; each wants them so many times.
+    /// One caller for each list of keys; each acquires them `times` times.
     pub(crate) fn new(
         keys: usize,
         wanted: &[Vec<usize>],
@@ -74,7 +74,7 @@ impl World {
         let mut world = Self {
             now: Instant::ORIGIN,
             patience,
-            actors: Vec::new(),
+            callers: Vec::new(),
             table: vec![(None, VecDeque::new()); keys],
         };
         for (keys, seed) in wanted.iter().zip(seed * 1_000..) {
@@ -85,64 +85,67 @@ impl World {
                 requests: VecDeque::new(),
                 answers: VecDeque::new(),
             };
-            world.actors.push(Actor {
+            world.callers.push(Caller {
                 locks: AllOrNothing::new(world.now, keys.len(), Wait::Forever, patience, seed),
                 parts: keys.iter().map(part).collect(),
                 has_all: false,
                 to_go: times,
             });
         }
-        (0..wanted.len()).for_each(|actor| world.obey(actor));
+        (0..wanted.len()).for_each(|caller| world.carry_out(caller));
         world
     }
 
-    /// All that may happen next. Empty: it is over, for good or ill.
+    /// The steps that may happen next. If there are none, all callers are done or in a deadlock.
     pub(crate) fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
-        for (actor, state) in self.actors.iter().enumerate() {
+        for (caller, state) in self.callers.iter().enumerate() {
             for (part, state) in state.parts.iter().enumerate() {
                 if !state.requests.is_empty() {
-                    steps.push(Step::Request { actor, part });
+                    steps.push(Step::Request { caller, part });
                 }
                 if !state.answers.is_empty() {
-                    steps.push(Step::Said { actor, part });
+                    steps.push(Step::Answer { caller, part });
                 }
             }
             if state.has_all {
-                steps.push(Step::Finish { actor });
+                steps.push(Step::Finish { caller });
             } else if state.locks.poll_timeout().is_some() {
-                steps.push(Step::Timeout { actor });
+                steps.push(Step::Timeout { caller });
             }
         }
         steps
     }
 
-    /// How many have had all their keys as often as they wanted them.
+    /// How many callers have had all their keys as often as they wanted them.
     pub(crate) fn done(&self) -> usize {
-        self.actors.iter().filter(|actor| actor.to_go == 0).count()
+        self.callers
+            .iter()
+            .filter(|caller| caller.to_go == 0)
+            .count()
     }
 
-    /// Whether an actor has all its keys.
-    pub(crate) fn has_all(&self, actor: usize) -> bool {
-        self.actors[actor].has_all
+    /// Whether a caller has all its keys.
+    pub(crate) fn has_all(&self, caller: usize) -> bool {
+        self.callers[caller].has_all
     }
 
-    /// Lets `millis` pass and then everything happen that is on its way, in one go: all first parts before all second
-    /// ones, so that no actor comes before another.
+    /// Lets `millis` pass, and delivers one message on each connection. All first parts come before all second ones, so that no
+    /// caller has a head start.
     pub(crate) fn tick(&mut self, millis: u64) {
         self.now += Duration::from_millis(millis);
         let mut steps = self.steps();
         steps.sort_by_key(|step| match step {
-            Step::Said { part, .. } | Step::Request { part, .. } => *part,
+            Step::Answer { part, .. } | Step::Request { part, .. } => *part,
             Step::Finish { .. } | Step::Timeout { .. } => usize::MAX,
         });
         for step in steps {
             let due = match step {
-                Step::Timeout { actor } => {
-                    let at = self.actors[actor].locks.poll_timeout();
+                Step::Timeout { caller } => {
+                    let at = self.callers[caller].locks.poll_timeout();
                     at.is_some_and(|at| at <= self.now)
                 }
-                Step::Said { .. } | Step::Finish { .. } | Step::Request { .. } => true,
+                Step::Answer { .. } | Step::Finish { .. } | Step::Request { .. } => true,
             };
             if due {
                 self.take(step);
@@ -150,24 +153,24 @@ impl World {
         }
     }
 
-    /// One thing happens.
+    /// Takes one step.
     pub(crate) fn take(&mut self, step: Step) {
         match step {
-            Step::Said { actor, part } => self.answered(actor, part),
-            Step::Finish { actor } => self.finish(actor),
-            Step::Request { actor, part } => self.requested(actor, part),
-            Step::Timeout { actor } => {
-                let locks = &mut self.actors[actor].locks;
+            Step::Answer { caller, part } => self.answered(caller, part),
+            Step::Finish { caller } => self.finish(caller),
+            Step::Request { caller, part } => self.requested(caller, part),
+            Step::Timeout { caller } => {
+                let locks = &mut self.callers[caller].locks;
                 self.now = self.now.max(locks.poll_timeout().unwrap());
                 locks.handle_timeout(self.now);
-                self.obey(actor);
+                self.carry_out(caller);
             }
         }
     }
 
-    fn answered(&mut self, actor: usize, place: usize) {
+    fn answered(&mut self, caller: usize, place: usize) {
         let now = self.now;
-        let Actor { locks, parts, .. } = &mut self.actors[actor];
+        let Caller { locks, parts, .. } = &mut self.callers[caller];
         let part = &mut parts[place];
         let (number, granted) = part.answers.pop_front().unwrap();
         if number != part.asked {
@@ -179,49 +182,49 @@ impl World {
         } else {
             locks.handle_refused(now, place, Refused::ForNow);
         }
-        self.obey(actor);
+        self.carry_out(caller);
     }
 
-    fn requested(&mut self, actor: usize, place: usize) {
-        let part = &mut self.actors[actor].parts[place];
-        let (owner, line) = &mut self.table[part.key];
+    fn requested(&mut self, caller: usize, place: usize) {
+        let part = &mut self.callers[caller].parts[place];
+        let (owner, waiters) = &mut self.table[part.key];
         match part.requests.pop_front().unwrap() {
             Request::Ask { number, .. } if owner.is_none() => {
-                *owner = Some(actor);
+                *owner = Some(caller);
                 part.answers.push_back((number, true));
             }
             Request::Ask {
                 waits: true,
                 number,
-            } => line.push_back((actor, number)),
+            } => waiters.push_back((caller, number)),
             Request::Ask { number, .. } => part.answers.push_back((number, false)),
-            Request::GiveBack if *owner == Some(actor) => {
-                let (key, next) = (part.key, line.pop_front());
+            Request::GiveBack if *owner == Some(caller) => {
+                let (key, next) = (part.key, waiters.pop_front());
                 *owner = next.map(|(next, _)| next);
                 if let Some((next, number)) = next {
-                    let parts = &mut self.actors[next].parts;
+                    let parts = &mut self.callers[next].parts;
                     let part = parts.iter_mut().find(|part| part.key == key).unwrap();
                     part.answers.push_back((number, true));
                 }
             }
-            Request::GiveBack => line.retain(|(other, _)| *other != actor),
+            Request::GiveBack => waiters.retain(|(other, _)| *other != caller),
         }
     }
 
-    /// Carries out what the locks says.
-    fn obey(&mut self, actor: usize) {
-        let Self { actors, table, .. } = self;
-        let Actor {
+    /// Carries out the steps that the acquisition of a caller asks for.
+    fn carry_out(&mut self, caller: usize) {
+        let Self { callers, table, .. } = self;
+        let Caller {
             locks,
             parts,
             has_all,
             ..
-        } = &mut actors[actor];
+        } = &mut callers[caller];
         while let Some(order) = locks.poll_step() {
             match order {
                 PartStep::Acquired => {
                     for part in &*parts {
-                        assert_eq!(table[part.key].0, Some(actor), "acquired, and not its own");
+                        assert_eq!(table[part.key].0, Some(caller), "acquired, and not its own");
                     }
                     *has_all = true;
                 }
@@ -235,23 +238,23 @@ impl World {
                     let number = part.asked;
                     part.requests.push_back(Request::Ask { number, waits });
                 }
-                PartStep::Failed { part } => panic!("{actor} gave up because of {part}"),
+                PartStep::Failed { part } => panic!("{caller} gave up because of {part}"),
                 PartStep::GiveBack { part } => give_back(&mut parts[part]),
             }
         }
     }
 
-    fn finish(&mut self, actor: usize) {
+    fn finish(&mut self, caller: usize) {
         let now = self.now;
-        let state = &mut self.actors[actor];
+        let state = &mut self.callers[caller];
         state.has_all = false;
         state.parts.iter_mut().for_each(give_back);
         state.to_go -= 1;
         if state.to_go > 0 {
-            let seed = 31 * (actor + 1_000 * state.to_go) as u64;
+            let seed = 31 * (caller + 1_000 * state.to_go) as u64;
             let parts = state.parts.len();
             state.locks = AllOrNothing::new(now, parts, Wait::Forever, self.patience, seed);
-            self.obey(actor);
+            self.carry_out(caller);
         }
     }
 }
