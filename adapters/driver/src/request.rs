@@ -104,7 +104,7 @@ impl Request {
 
     /// Acquires the lock, runs `work` while it is held, and releases it. So you can't drop the guard too early, as `let _ =
     /// client.lock("a").acquire().await?;` does. This waits for the [release](Guard::release), so your program may end
-    /// afterwards.
+    /// afterwards. If the lock is lost during the work, this returns at once, and the release goes on in the background.
     ///
     /// ```no_run
     /// # async fn example(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::RunError> {
