@@ -115,17 +115,8 @@ fn the_majority_decides_between_primaries_of_one_epoch() {
     let [first, second, third] = sentinels.each_ref().map(Server::address);
     let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
     smol::block_on(lock_on(&client_of(&url), &new));
-}
 
-/// The client first hears only the sentinel with the old primary. Other clients hear all three, and use the new one.
-#[test]
-fn a_majority_of_one_epoch_also_decides_if_it_answers_late() {
-    let _turn = turn::take();
-    let plain = Options::new();
-    let [old, new] = [(); 2].map(|()| Server::start(&plain));
-    let sentinels = [&old, &new, &new].map(|primary| sentinel_of(primary, 1, &plain));
-    let [first, second, third] = sentinels.each_ref().map(Server::address);
-    let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
+    // this client can only ask the sentinel with the old primary at first
     sentinels[1..].iter().for_each(Server::pause);
     let client = client_of(&url);
     let guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
