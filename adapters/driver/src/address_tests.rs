@@ -8,10 +8,11 @@ use core::future;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use super::*;
+use crate::mutex::locked;
 use crate::runtime::{Task, Timer};
 
 /// A runtime for the address `..0`, which is silent, `..1`, which refuses connections, and `..2`, which answers.
@@ -93,7 +94,7 @@ impl Runtime for Host {
     }
 
     fn now(&self) -> Instant {
-        self.started + *self.passed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.started + *locked(&self.passed)
     }
 }
 
