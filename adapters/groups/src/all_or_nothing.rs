@@ -45,8 +45,8 @@ const PACE_MAX: Duration = Duration::from_millis(100);
 /// How many times the longest pause doubles.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// After this many refusals, a caller waits up to its whole patience for a part while it holds others. Each refusal less halves that
-/// time, because other callers can't get the held parts meanwhile.
+/// After this many refusals, a caller waits up to its whole patience for a part while it holds others. Before that, the time
+/// doubles with each refusal. It starts short, because other callers can't get the held parts meanwhile.
 const FULL_PATIENCE_AFTER: u32 = 4;
 
 /// One of this many rounds is a single try. The number is odd, because a caller may wait for two parts in turns, and must try each

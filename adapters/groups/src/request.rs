@@ -46,7 +46,7 @@ where
 /// A request for several locks: all or none.
 ///
 /// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
-/// callers can't block each other, whatever the order of their keys. This repeats until the deadline, and a part may be granted
+/// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted
 /// and released many times. After the first refusal, the client holds the granted parts for a short time while it waits for
 /// the others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
 /// refusals. It also doubles whenever the nodes of a part take more than a second to answer a single try.
