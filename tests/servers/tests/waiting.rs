@@ -230,10 +230,10 @@ fn waits_of(crowd: Work) -> Vec<Wait> {
         })
         .collect();
     waits.sort_unstable_by_key(Wait::served);
-    let max_handovers = waits.len() as f64;
+    let handovers = waits.len() as f64;
     for (server, before) in servers.iter().zip(before) {
-        let each = (commands(server) - before) as f64 / max_handovers;
-        println!("{each:.2} commands for each of {max_handovers} handovers");
+        let each = (commands(server) - before) as f64 / handovers;
+        println!("{each:.2} commands for each of {handovers} handovers");
         assert!(each <= MOST, "{each:.2} commands for each handover");
     }
     let (middle, longest) = middle_and_longest(&waits);
@@ -241,7 +241,7 @@ fn waits_of(crowd: Work) -> Vec<Wait> {
         "waits: median {middle:?}, longest {longest:?}, {:.1} times as long",
         ratio(longest, middle)
     );
-    assert!(max_handovers > 200.0, "only {max_handovers} hand-overs");
+    assert!(handovers > 200.0, "only {handovers} hand-overs");
     let overtaken = overtaken(&waits);
     println!("{overtaken} waiters were overtaken by a later one");
     let (middle, most) = turns_of_others(&waits);

@@ -88,7 +88,7 @@ const BURST: u64 = 20;
 /// Counts of a run.
 #[derive(Debug, Default)]
 struct Told {
-    max_handovers: u64,
+    handovers: u64,
     between_clients: u64,
     cuts: u64,
     messages: u64,
@@ -177,7 +177,7 @@ impl World {
     }
 
     /// Runs until the lock has been handed over this often. Panics if two waiters hold it, or if it is free for too long.
-    fn run(&mut self, max_handovers: u64) -> &Told {
+    fn run(&mut self, handovers: u64) -> &Told {
         for client in 0..CLIENTS {
             for _ in 0..WAITERS {
                 self.want(client);
@@ -185,7 +185,7 @@ impl World {
             self.settle(client);
         }
         self.at(QUIET, What::Cut);
-        while self.told.max_handovers < max_handovers {
+        while self.told.handovers < handovers {
             let Reverse((at, number)) = self.queue.pop().expect("something to do");
             self.now = at;
             let what = self
@@ -311,7 +311,7 @@ impl World {
             Event::Acquired(acquired) => {
                 assert_eq!(self.holder, None, "held twice at {} ns", self.now);
                 self.holder = Some(client);
-                self.told.max_handovers += 1;
+                self.told.handovers += 1;
                 self.told.between_clients += u64::from(client != self.last_holder);
                 self.last_holder = client;
                 let hold = self.random.u64(0..400_000);
