@@ -159,7 +159,7 @@ impl Builder {
     }
 
     /// Sets how many times in a row this client may hand a lock over to its own next waiter before other clients get their turn
-    /// (default 16). With [`fairness`](Self::fairness), it never does that.
+    /// (default 16); see [`Config::max_handovers`]. With [`fairness`](Self::fairness), it never hands a lock over.
     #[must_use]
     pub const fn max_handovers(mut self, most: u32) -> Self {
         self.config.max_handovers = most;

@@ -227,6 +227,12 @@ impl Acquisition {
         last.is_some_and(|round| round.first_rival().is_some())
     }
 
+    /// Whether the lock lets other clients go first until this time. It does not if that takes over a quarter of its time.
+    pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
+        let latest = self.requested + until.duration_since(now) * 4;
+        now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
+    }
+
     /// Lets the timer start the next round.
     pub(crate) const fn pause_until(&mut self, at: Instant) {
         self.state = State::BackingOff(RetryPlan::at(at));

@@ -25,6 +25,12 @@ use crate::wire::command::Command;
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::ServerError;
 
+/// The longest head start for other clients, in rounds.
+const HEAD_START: u32 = 2 * MAX_RIVALS;
+
+/// See [`Context::turn`].
+const SHORTEST_TURN: Duration = Duration::from_millis(100);
+
 /// Everything that a lock uses besides its own state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Context {
@@ -110,7 +116,13 @@ impl Context {
 
     /// When a head start for other clients ends. It is at least the longest pause with which they react to a release on all nodes.
     pub(crate) fn head_start(&mut self) -> Instant {
-        self.now + self.random.jitter(self.round_time() * 2 * MAX_RIVALS)
+        self.now + self.random.jitter(self.round_time() * HEAD_START)
+    }
+
+    /// How long this client may take a key again and again if other clients want it too. The head start that follows adds at most
+    /// a sixteenth to this time.
+    pub(crate) fn turn(&self) -> Duration {
+        SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
     /// Adds a node of the cluster that was just found. `None` if the client already has [`MAX_NODES`](crate::MAX_NODES).

@@ -165,8 +165,10 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            let longest = cx.round_time() * self.rounds_to_wait(held_on);
-            cx.now + cx.random.up_to(longest)
+            // Sometimes there is no pause. Otherwise a holder that asks again right after its release would always be first.
+            let round = cx.round_time();
+            let longest = round * self.rounds_to_wait(held_on);
+            cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
         if at == cx.now && held_on.is_empty() {
             // all nodes that refused have reported the release, so start now and save a timer

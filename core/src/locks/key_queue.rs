@@ -32,6 +32,10 @@ pub(super) struct KeyQueue {
     waiting: BTreeMap<u64, Id>,
     /// How many times in a row the lock was handed over inside this client.
     pub(super) handovers: u32,
+    /// When this client has had the key for long enough. It is set only if other clients have wanted the key.
+    pub(super) turn_ends: Option<Instant>,
+    /// When the head start ends that this client gives the others after its turn.
+    pub(super) yields_until: Instant,
     /// What the last lock at the front has learned about other clients.
     pub(super) contention: Contention,
     /// Whether the client wants a message when the key is released.
@@ -88,6 +92,14 @@ impl KeyQueue {
         self.front
     }
 
+    /// Lets the other clients go first, until `head_start`.
+    pub(super) const fn end_turn(&mut self, head_start: Instant) {
+        (self.handovers, self.turn_ends) = (0, None);
+        self.yields_until = head_start;
+        // After its wins, this client would not pause after a message. Two such clients would starve all others.
+        self.contention = Contention::MOST;
+    }
+
     /// Removes the lock that waits at this place.
     pub(super) fn remove(&mut self, place: u64) {
         self.waiting.remove(&place);
@@ -138,6 +150,8 @@ impl KeyQueues {
                 }),
                 waiting: BTreeMap::new(),
                 handovers: 0,
+                turn_ends: None,
+                yields_until: Instant::ORIGIN,
                 contention: Contention::NONE,
                 is_subscribed: false,
                 pushed_by: NodeSet::EMPTY,
@@ -180,10 +194,20 @@ impl KeyQueues {
         id: Id,
         contention: Contention,
     ) {
+        let has_rivals = self.has_rivals(locks, id).unwrap_or(false);
         if let Some(queue) = self.queues.get_mut(id) {
             queue.contention = contention;
+            if has_rivals {
+                queue.turn_ends.get_or_insert(cx.now + cx.turn());
+            }
             self.tidy(locks, cx, id);
         }
+    }
+
+    /// Whether the client has lately waited for the first key of the lock at the front.
+    fn has_rivals(&self, locks: &Table, id: Id) -> Option<bool> {
+        let keys = locks.get(self.get(id)?.front?).keys()?;
+        Some(self.get(self.find(keys.first())?)?.is_subscribed)
     }
 
     /// Notes whether the client wants messages when the key is released.
@@ -200,12 +224,12 @@ impl KeyQueues {
         }
     }
 
-    /// Removes a queue that no lock needs.
+    /// Removes a queue that no lock needs. A queue that gives a head start stays, so that the next request waits for it.
     pub(super) fn tidy(&mut self, locks: &Table, cx: &Context, id: Id) {
         let Some(queue) = self.queues.get(id) else {
             return;
         };
-        if queue.is_subscribed {
+        if queue.is_subscribed || cx.now < queue.yields_until {
             self.keep_subscription(locks, cx, id);
         } else if queue.is_empty() {
             self.by_key.remove(&queue.key);

@@ -4,7 +4,6 @@ use super::Locks;
 use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::lock::acquire::{Acquisition, State};
-use crate::lock::contention::Contention;
 use crate::lock::release::PendingRelease;
 use crate::time::Instant;
 use crate::util::slab::Id;
@@ -38,15 +37,17 @@ impl Locks {
         let Some(queue) = self.queues.get_mut(free) else {
             return;
         };
-        match (queue.advance(&mut self.table), at) {
-            (Some(next), None) => {
-                queue.handovers = 0;
-                self.acquiring(next, Acquisition::start_round);
-            }
-            (Some(next), Some(at)) => {
-                self.table.acquiring(next, |lock| lock.pause_until(at));
-            }
-            (None, _) => self.queues.tidy(&self.table, &self.cx, free),
+        let Some(next) = queue.advance(&mut self.table) else {
+            return self.queues.tidy(&self.table, &self.cx, free);
+        };
+        let (now, until) = (self.cx.now, queue.yields_until);
+        let lock = self.table.get(next).acquisition;
+        let yields = lock.is_some_and(|lock| lock.can_yield(now, until));
+        if let Some(at) = yields.then_some(until).or(at) {
+            self.table.acquiring(next, |lock| lock.pause_until(at));
+        } else {
+            queue.handovers = 0;
+            self.acquiring(next, Acquisition::start_round);
         }
     }
 
@@ -74,30 +75,26 @@ impl Locks {
     }
 
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
-    /// a single command, and wakes no other client in vain. After [`Config::max_handovers`](crate::Config) in a row, the lock is
-    /// released for all clients, and the next lock here lets them go first.
+    /// a single command, and wakes no other client in vain. After [`Config::max_handovers`](crate::Config) in a row, or at the end
+    /// of this client's turn, the lock is released for all clients, and the next lock here lets them go first.
     ///
     /// With fair queues, the next lock sends its acquire right behind the release, and gets the key only if it is first.
     pub(super) fn hand_over(&mut self, free: Id, release: PendingRelease) {
         let limit = self.cx.config.max_handovers;
-        let queue = self.queues.get_mut(free);
-        let Some((queue, next)) = queue.and_then(|queue| queue.next().map(|next| (queue, next)))
-        else {
-            self.cx.start_release(release);
-            self.call_next(free, None);
-            return;
+        let Some(queue) = self.queues.get_mut(free) else {
+            return self.cx.start_release(release);
         };
         // with fair queues, the nodes decide which waiter is next
         let is_fair = release.queue.is_some();
-        if !is_fair && queue.handovers >= limit {
-            queue.handovers = 0;
-            // After these wins, this client would not pause after a message. Two such clients would starve all others.
-            queue.contention = Contention::MOST;
-            self.cx.start_release(release);
-            let at = self.cx.head_start();
-            self.call_next(free, Some(at));
-            return;
+        let is_over = queue.turn_ends.is_some_and(|at| at <= self.cx.now)
+            || queue.next().is_some() && queue.handovers >= limit;
+        if is_over && !is_fair {
+            queue.end_turn(self.cx.head_start());
         }
+        let Some(next) = queue.next().filter(|_| is_fair || !is_over) else {
+            self.cx.start_release(release);
+            return self.call_next(free, None);
+        };
         queue.handovers += u32::from(!is_fair);
         queue.advance(&mut self.table);
         self.acquiring(next, |lock, cx| lock.take_over(cx, release));

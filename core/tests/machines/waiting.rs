@@ -189,6 +189,97 @@ fn a_waiter_is_not_woken_by_its_own_release() {
     assert!(asks_by(&mut world, 18));
 }
 
+/// Grants the open round after 100 µs, and releases the lock at `until` ms.
+fn hold_until(world: &mut World, until: u64) {
+    let acquire = world.command(Operation::Acquire);
+    world.now += Duration::from_micros(100);
+    world.answer(0, &acquire, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.run_to(until);
+    world.set.release(world.now, lock).unwrap();
+    while let Some(command) = world.next_command() {
+        assert_ne!(command.operation(), Operation::HandOver);
+        world.answer(0, &command, Said::Done);
+    }
+    assert!(matches!(world.event(), Event::Released(_)));
+}
+
+/// A client that has waited for another one, and now asks for the free lock. Its subscription ends after 150 ms.
+fn after_a_rival() -> World {
+    let mut config = config(1);
+    config.timing.idle_subscription = Duration::from_millis(150);
+    let mut world = waiting_in(world_of(&config));
+    free(&mut world, 0);
+    world
+}
+
+#[test]
+fn a_client_that_asks_again_and_again_lets_the_others_go_first_after_its_turn() {
+    let mut world = after_a_rival();
+    for until in [40, 80, 120] {
+        hold_until(&mut world, until);
+        world.acquire(Wait::Forever);
+    }
+    world.no_command();
+    assert!(asks_by(&mut world, 122), "after up to 16 rounds");
+}
+
+#[test]
+fn a_turn_ends_although_the_subscription_has_ended_before() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 300);
+    world.acquire(Wait::Forever);
+    world.no_command();
+    assert!(asks_by(&mut world, 302));
+}
+
+#[test]
+fn no_handover_follows_the_end_of_a_turn() {
+    let mut world = after_a_rival();
+    world.acquire(Wait::Forever);
+    hold_until(&mut world, 120);
+    assert!(asks_by(&mut world, 122));
+}
+
+#[test]
+fn a_request_with_little_time_does_not_wait_for_other_clients() {
+    for wait in [Wait::Try, Wait::Until(at(122))] {
+        let mut world = after_a_rival();
+        hold_until(&mut world, 120);
+        world.acquire(wait);
+        world.command(Operation::Acquire);
+    }
+}
+
+#[test]
+fn a_client_without_rivals_never_pauses_between_its_requests() {
+    let mut world = world(1);
+    for until in [200, 400, 600] {
+        world.acquire(Wait::Forever);
+        hold_until(&mut world, until);
+    }
+}
+
+/// A holder that has never waited knows of no rivals, and asks again right after its release.
+#[test]
+fn a_waiter_that_always_loses_sometimes_asks_without_a_pause() {
+    let mut world = waiting(1);
+    let mut at_once = 0;
+    for release in 0..100 {
+        free(&mut world, 0);
+        let early = world.next_command();
+        at_once += u32::from(release > 8 && early.is_some());
+        let acquire = early.unwrap_or_else(|| {
+            assert!(asks_by(&mut world, 10 * release + 9));
+            world.last.clone().unwrap()
+        });
+        world.now += Duration::from_micros(100);
+        refuse(&mut world, &acquire);
+        world.run_to(10 * release + 10);
+    }
+    assert!((3..25).contains(&at_once), "{at_once}, not one in nine");
+}
+
 #[test]
 fn unexpected_messages_are_ignored() {
     let mut world = waiting(1);

@@ -306,27 +306,45 @@ fn a_large_crowd_tries_permits_no_more_often_than_a_small_one() {
     }
 }
 
+/// Four clients have tasks that take one lock in a loop. Each request must be granted within `patience`.
+fn take_turns(world: &Hosts, keys: &[&str], tasks: usize, work: Duration, patience: Duration) {
+    let clients = [(); 4].map(|()| world.builder().build().unwrap());
+    let task = |client: &Client| {
+        let (lock, clock) = (client.lock_all(keys), world.clone());
+        world.spawn(async move {
+            while clock.time() < patience * 6 {
+                let guard = lock.clone().acquire_within(patience).await?;
+                clock.sleep(work).await;
+                guard.release().await;
+            }
+            Ok::<_, AcquireError>(())
+        })
+    };
+    let tasks: Vec<_> = clients.iter().cycle().take(4 * tasks).map(task).collect();
+    for task in tasks {
+        world.run(task).unwrap();
+    }
+}
+
 /// Each client has two tasks that hand the lock over to each other, so it keeps the lock for 17 grants, or 0.2 s. In 10 s, a
 /// client has about 45 chances of one in three.
 #[test]
 fn clients_that_hand_a_lock_over_do_not_starve_the_others() {
     for seed in 0..3 {
         let world = Hosts::new(1, seed).distant(&[1]);
-        let clients = [(); 4].map(|()| world.builder().build().unwrap());
-        let task = |client: &Client| {
-            let (lock, clock) = (client.lock("hot"), world.clone());
-            world.spawn(async move {
-                while clock.time() < INTERVAL {
-                    let guard = lock.clone().acquire_within(Duration::from_secs(10)).await?;
-                    clock.sleep(Duration::from_millis(10)).await;
-                    guard.release().await;
-                }
-                Ok::<_, AcquireError>(())
-            })
-        };
-        let tasks: Vec<_> = clients.iter().chain(&clients).map(task).collect();
-        for task in tasks {
-            world.run(task).unwrap();
+        take_turns(&world, &["hot"], 2, Duration::from_millis(10), INTERVAL / 6);
+    }
+}
+
+/// The first holder knows of no rivals, and may have 17 grants of 2 s. Each later turn is one grant. So in 90 s, a client has at
+/// least 28 chances of one in three.
+#[test]
+fn workers_that_ask_again_at_once_do_not_starve_the_others() {
+    let (work, patience) = (Duration::from_secs(2), Duration::from_secs(90));
+    for keys in [&["hot"][..], &["hot", "other"]] {
+        for (nodes, tasks) in [(1, 1), (3, 2)] {
+            let world = Hosts::new(nodes, 0).distant(&[1, 1, 1]);
+            take_turns(&world, keys, tasks, work, patience);
         }
     }
 }
