@@ -43,7 +43,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// After this time without news, the client asks a sentinel again on a new connection. A firewall may have forgotten the old one.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// The client forgets the highest epoch if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
+/// The client forgets the newest primary if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
 /// The size of one read. An answer has a few hundred bytes.
@@ -88,10 +88,12 @@ pub(crate) struct PrimaryWatch {
     answers: Answers,
     /// The primary that each sentinel has named last.
     named: BTreeMap<usize, NamedPrimary>,
+    newest: NewestPrimary,
 }
 
-/// The answer with the highest epoch, and when a sentinel last gave it. It outlasts connections, so that a client does not
-/// return to an old primary only because a stale sentinel answers first.
+/// The answer with the highest epoch, and when a sentinel last gave it. Among equal epochs, it is the one that the client has
+/// chosen last. It outlasts connections, so that a client does not return to an old primary only because a stale sentinel answers
+/// first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewestPrimary(Arc<Mutex<Option<(NamedPrimary, Instant)>>>);
 
@@ -100,10 +102,10 @@ impl NewestPrimary {
     fn check(&self, named: NamedPrimary, now: Instant) -> io::Result<NamedPrimary> {
         let mut newest = locked(&self.0);
         newest.take_if(|(_, at)| *at + REMEMBERED <= now);
-        match (&*newest, named.epoch) {
-            (Some(_), None) => {}
-            (Some((newest, _)), Some(epoch)) if Some(epoch) < newest.epoch => {
-                if named.endpoint != newest.endpoint {
+        match &*newest {
+            Some((newest, _)) if named != *newest && named.epoch <= newest.epoch => {
+                let is_older = named.epoch.is_some() && named.epoch < newest.epoch;
+                if is_older && named.endpoint != newest.endpoint {
                     let (old, new) = (&named.endpoint, &newest.endpoint);
                     let words = format!("it has missed the failover from {old} to {new}");
                     return Err(io::Error::other(words));
@@ -114,9 +116,18 @@ impl NewestPrimary {
         Ok(named)
     }
 
-    /// Whether any sentinel has answered so far.
-    fn is_known(&self) -> bool {
-        locked(&self.0).is_some()
+    /// Notes the primary that the client has chosen, unless its epoch is lower.
+    fn choose(&self, chosen: &NamedPrimary) {
+        if let Some((newest, _)) = &mut *locked(&self.0)
+            && chosen.epoch >= newest.epoch
+        {
+            newest.clone_from(chosen);
+        }
+    }
+
+    /// `None` if no sentinel has answered so far.
+    fn endpoint(&self) -> Option<Endpoint> {
+        Some(locked(&self.0).as_ref()?.0.endpoint.clone())
     }
 }
 
@@ -148,24 +159,22 @@ impl Sentinels {
             stream::unfold(listener, next).boxed()
         };
         let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
-        let said = self.first_answers(&**runtime, &mut answers).await;
-        let named: BTreeMap<_, _> = said
-            .iter()
-            .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?.clone())))
-            .collect();
-        let best = named.iter().min_by_key(|(_, it)| Reverse(rank(it, &named)));
+        let said = self.first_answers(&**runtime, newest, &mut answers).await;
+        let named = primaries(&said);
         let Some((named_by, primary)) =
-            best.and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
+            best(&named).and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
         else {
             let errors = said.values().filter_map(|it| it.as_ref().err());
             let errors: Vec<_> = errors.map(io::Error::to_string).collect();
             return Err(io::Error::other(errors.join("; ")));
         };
+        newest.choose(primary);
         Ok(PrimaryWatch {
             primary: primary.clone(),
             named_by: named_by.clone(),
             answers,
             named,
+            newest: newest.clone(),
         })
     }
 
@@ -173,6 +182,7 @@ impl Sentinels {
     async fn first_answers(
         &self,
         runtime: &dyn Runtime,
+        newest: &NewestPrimary,
         answers: &mut Answers,
     ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
         let count = self.sentinels.len();
@@ -190,11 +200,31 @@ impl Sentinels {
                     deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
                 }
             }
+            // a minority for another primary may be stale, and the majority may be slower than any grace
+            let named = primaries(&said);
+            if let Some((_, best)) = best(&named)
+                && newest.endpoint().is_some_and(|it| it != best.endpoint)
+                && 2 * rank(best, &named).1 <= count
+            {
+                return Poll::Pending;
+            }
             deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
         })
         .await;
         said
     }
+}
+
+/// The answers that name a primary.
+fn primaries(said: &BTreeMap<usize, io::Result<NamedPrimary>>) -> BTreeMap<usize, NamedPrimary> {
+    said.iter()
+        .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?.clone())))
+        .collect()
+}
+
+/// The first answer with the highest [`rank`].
+fn best(named: &BTreeMap<usize, NamedPrimary>) -> Option<(&usize, &NamedPrimary)> {
+    named.iter().min_by_key(|(_, it)| Reverse(rank(it, named)))
 }
 
 /// The epoch of a primary, and how many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can
@@ -224,9 +254,12 @@ impl PrimaryWatch {
             let before = self.named.insert(place, named.clone());
             let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
             if !is_ours(&named) && (is_better || before.as_ref().is_some_and(is_ours)) {
+                self.newest.choose(&named);
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
             }
+            // a stale answer may have replaced ours while the other sentinels were silent
+            self.newest.choose(&self.primary);
         }
         pending().await
     }
@@ -298,7 +331,7 @@ impl SentinelListener {
         }
         match (sentinel.refusal(), &self.address) {
             (Some(refusal), _) => io::Error::other(refusal.to_string()),
-            (None, _) if self.newest.is_known() => {
+            (None, _) if self.newest.endpoint().is_some() => {
                 io::Error::other(format!("it hung up ({error})"))
             }
             (None, Address::Tcp { tls: None, .. }) => io::Error::other(format!(
@@ -355,6 +388,20 @@ mod tests {
             let now = start + Duration::from_secs(second);
             let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
             assert_eq!(checked.is_ok(), counts, "after {second} s");
+        }
+    }
+
+    #[test]
+    fn among_equal_epochs_a_primary_is_remembered_while_a_sentinel_names_it() {
+        for epoch in [None, Some(5)] {
+            let (newest, start) = (NewestPrimary::default(), Instant::now());
+            for (second, port, remembered) in [(0, 2, 2), (10, 2, 2), (39, 1, 2), (40, 1, 1)] {
+                let endpoint = Endpoint::new("primary", port);
+                let now = start + Duration::from_secs(second);
+                assert!(newest.check(NamedPrimary { endpoint, epoch }, now).is_ok());
+                let remembered = Some(Endpoint::new("primary", remembered));
+                assert_eq!(newest.endpoint(), remembered, "after {second} s");
+            }
         }
     }
 }

@@ -163,17 +163,57 @@ fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server)) {
     test(client_of(&url), &new);
 }
 
+/// Whether the client gets its next lock on this server.
+fn locks_on(client: &Client, server: &Server) -> bool {
+    let guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+    thread::sleep(Duration::from_millis(50));
+    let is_there = keys(server) == [KEY];
+    smol::block_on(guard.release());
+    is_there
+}
+
 /// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
 #[test]
 fn a_client_remembers_the_highest_epoch() {
     with_far_sentinels(1, |client, new| {
-        let is_on_new = |_| {
-            let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
-            thread::sleep(Duration::from_millis(50));
-            keys(new) == [KEY]
-        };
-        assert!((0..100).any(is_on_new));
+        assert!((0..100).any(|_| locks_on(&client, new)));
     });
+}
+
+/// Two sentinels of three name the new primary, and answer too late for a new connection. Their epoch is not higher than that of
+/// the first one. Sentinels with the `rights` `-sentinel|master` do not name their epoch.
+#[test]
+fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
+    let _turn = turn::take();
+    let (all, no_epoch) = ("", "-sentinel|master");
+    for rights in [[all, all], [no_epoch, no_epoch], [no_epoch, all]] {
+        let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
+        let [stale, fresh] = [(&old, rights[0]), (&new, rights[1])].map(|(primary, rights)| {
+            let user = format!("user default on nopass ~* &* +@all {rights}");
+            sentinel_of(primary, 1, &Options::new().with_line(user))
+        });
+        let far = [(); 2].map(|()| Proxy::start(fresh.address()));
+        for proxy in &far {
+            proxy.switch_both(Link::Delay(Duration::from_millis(750)));
+        }
+        let (first, [second, third]) = (stale.address(), far.each_ref().map(Proxy::address));
+        let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
+        let client = client_of(&url);
+        let began = Instant::now();
+        while !locks_on(&client, &new) {
+            assert!(began.elapsed() < PATIENCE / 2, "{rights:?}: never there");
+        }
+
+        // one sentinel for each primary answers in time
+        far[0].switch_both(Link::Delay(Duration::ZERO));
+        Connection::to(&new).call(&["CLIENT", "KILL", "USER", "default"]);
+        assert!(locks_on(&client, &new), "{rights:?}: has returned");
+
+        // the client does not insist on a primary that no sentinel names
+        fresh.pause();
+        new.kill();
+        assert!(locks_on(&client, &old), "{rights:?}");
+    }
 }
 
 /// A new client knows no epoch, so one answer of three is not enough.
