@@ -373,7 +373,8 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         refusal = run.refuse_token(1)?;
     }
     if refusal.is_none() && is_repeated {
-        run.redis(&[b"SET", lock, run.text(1)?, b"KEEPTTL"])?;
+        let lease = run.pttl(lock)?.max(run.number(2)?).to_string();
+        run.redis(&[b"PEXPIRE", lock, lease.as_bytes()])?;
     } else if refusal.is_none() {
         let is_shorter = run.pttl(lock)? > run.number(2)?;
         run.take(lock)?;

@@ -11,8 +11,8 @@ local released = holder and (holder == ARGV[8] and 1 or -1) or 0
 local adopts = ARGV[9] == '1'
 local refusal = refuse_command(KEYS[2])
 if not refusal and holder == ARGV[1] and ARGV[5] == '' and not adopts then
-  -- a repeated command writes again, because WAIT only counts the replicas of this connection's writes
-  redis.call('SET', KEYS[1], holder, 'KEEPTTL')
+  -- A repeated command writes again, because WAIT only counts the replicas of this connection's writes. A full server refuses SET.
+  redis.call('PEXPIRE', KEYS[1], math.max(redis.call('PTTL', KEYS[1]), tonumber(ARGV[2])))
   return {1, 0, us, released}
 end
 if not refusal and (released == -1 or adopts and released == 0) then

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "d6b2aa1cd9e0b04fd9150700e8493d593955b55d",
+    sha: "dafe622353d54d4c7ce75c60472ad21b333cedc5",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

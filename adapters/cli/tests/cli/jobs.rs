@@ -320,15 +320,21 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
 
-/// The replica freezes while the job runs. In the second case it comes back after a second.
+/// The replica freezes while the job runs. In some cases it comes back after a second, or the primary is full.
 #[test]
 fn a_mark_counts_only_if_the_replica_has_it() {
     let _turn = turn::take();
-    for (comes_back, code) in [(false, 74), (true, 0)] {
+    for (comes_back, maxmemory, code) in [
+        (false, "0", 74),
+        (true, "0", 0),
+        (false, "1", 74),
+        (true, "1", 0),
+    ] {
         let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
         replicas[0].follow(&fleet[0]);
         let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
         let running = end_job_without(&replicas[0], &fleet, &marks, &options);
+        Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", maxmemory]);
         if comes_back {
             thread::sleep(Duration::from_secs(1));
             replicas[0].resume();
