@@ -244,7 +244,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, env = "QUORLOCK_CA_FILE")]
     pub(crate) ca_file: Option<PathBuf>,
 
-    /// A PEM file with a client certificate, for servers that need one.
+    /// A PEM file with a client certificate, for servers that need one. Each new connection reads it and its key again.
     #[arg(long, env = "QUORLOCK_CERT_FILE", requires = "key_file")]
     pub(crate) cert_file: Option<PathBuf>,
 

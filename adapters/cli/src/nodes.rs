@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::env::{self, VarError};
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
@@ -174,23 +174,18 @@ impl PasswordFile {
 /// # Errors
 /// A file can't be read, or has no valid certificate or key.
 pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
-    let read = |path: &Path| {
-        let name = |error| Failed::usage(format!("{}: {error}", path.display()));
-        fs::read(path).map_err(name)
-    };
     let mut tls = Tls::new();
     if let Some(path) = &args.ca_file {
-        let name = |error| Failed::usage(format!("{}: {error}", path.display()));
-        tls = tls.ca(&read(path)?).map_err(name)?;
+        let name = |error: &dyn Display| Failed::usage(format!("{}: {error}", path.display()));
+        let pem = fs::read(path).map_err(|error| name(&error))?;
+        tls = tls.ca(&pem).map_err(|error| name(&error))?;
     }
     if let (Some(certificate), Some(key)) = (&args.cert_file, &args.key_file) {
         let name = |error| {
             let (certificate, key) = (certificate.display(), key.display());
             Failed::usage(format!("{certificate} and {key}: {error}"))
         };
-        tls = tls
-            .identity(&read(certificate)?, &read(key)?)
-            .map_err(name)?;
+        tls = tls.identity_files(certificate, key).map_err(name)?;
     }
     if let Some(name) = &args.server_name {
         tls = tls.server_name(name).map_err(Failed::usage)?;

@@ -4,20 +4,24 @@ use core::hash::{Hash, Hasher};
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
-use std::io;
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::{fs, io};
 
 use futures_rustls::TlsConnector;
 use futures_rustls::client::TlsStream;
 use futures_rustls::pki_types::pem::{self, PemObject};
 use futures_rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
+use futures_rustls::rustls::client::ResolvesClientCert;
 use futures_rustls::rustls::crypto::CryptoProvider;
+use futures_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use futures_rustls::rustls::{
-    self, AlertDescription, CertificateError, ClientConfig, Error, RootCertStore,
+    self, AlertDescription, CertificateError, ClientConfig, Error, RootCertStore, SignatureScheme,
 };
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
+use crate::mutex::locked;
 use crate::runtime::{Runtime, Stream, within};
 
 /// How long the TLS handshake may take. A server without TLS may never answer it.
@@ -40,7 +44,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     roots: Option<Arc<RootCertStore>>,
-    identity: Option<Arc<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>>,
+    identity: Option<Arc<dyn ResolvesClientCert>>,
     server_name: Option<ServerName<'static>>,
     /// Created for the first connection.
     config: Arc<OnceLock<Arc<ClientConfig>>>,
@@ -53,6 +57,9 @@ pub enum TlsError {
     /// The text has no certificate in PEM format.
     #[error("no certificate in PEM format: {0}")]
     Certificate(pem::Error),
+    /// A file can't be read.
+    #[error("{} can't be read: {}", .0.display(), .1)]
+    File(PathBuf, io::Error),
     /// The text has no private key in PEM format.
     #[error("no private key in PEM format: {0}")]
     Key(pem::Error),
@@ -81,7 +88,10 @@ impl Tls {
             roots.add(certificate).map_err(TlsError::Unusable)?;
         }
         self.roots = Some(Arc::new(roots));
-        self.changed()
+        // builds the configuration again, so that errors show up early
+        self.config = Arc::default();
+        self.config().map_err(TlsError::Unusable)?;
+        Ok(self)
     }
 
     /// The certificate of the client and its key, for servers that ask for one. Both are in PEM format. Certificates of
@@ -90,15 +100,27 @@ impl Tls {
     /// # Errors
     /// The certificate or the key is missing, or they do not belong together.
     pub fn identity(mut self, certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
-        self.identity = Some(Arc::new((certificates(certificate)?, key)));
-        // checks the identity without the authorities of the system: there may be none, and `ca` may follow
-        let roots = Some(Arc::new(RootCertStore::empty()));
-        Self {
-            roots,
-            ..self.clone()
-        }
-        .changed()?;
+        let identity = SingleCertAndKey::from(certified(certificate, key)?);
+        self.identity = Some(Arc::new(identity));
+        self.config = Arc::default();
+        Ok(self)
+    }
+
+    /// Like [`identity`](Self::identity), for certificates that are renewed: the client reads both files again for each new
+    /// connection. If they are not valid then, it uses the last ones that were. The client's task waits for the files, so keep
+    /// them on a local file system.
+    ///
+    /// # Errors
+    /// A file can't be read now, the certificate or the key is missing, or they do not belong together.
+    pub fn identity_files(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Result<Self, TlsError> {
+        let paths = [certificate.into(), key.into()];
+        let last = Mutex::new(IdentityFiles::read(&paths)?);
+        let identity = IdentityFiles { paths, last };
+        self.identity = Some(Arc::new(identity));
         self.config = Arc::default();
         Ok(self)
     }
@@ -114,29 +136,18 @@ impl Tls {
         Ok(self)
     }
 
-    /// Builds the configuration again, so that errors show up early.
-    fn changed(mut self) -> Result<Self, TlsError> {
-        self.config = Arc::default();
-        self.config().map_err(TlsError::Unusable)?;
-        Ok(self)
-    }
-
     fn config(&self) -> Result<Arc<ClientConfig>, Error> {
         if let Some(config) = self.config.get() {
             return Ok(Arc::clone(config));
         }
-        let provider = CryptoProvider::get_default().cloned();
-        let provider = provider.unwrap_or_else(|| Arc::new(own_provider()));
-        let builder = ClientConfig::builder_with_provider(provider);
+        let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions()?;
         let builder = match &self.roots {
             Some(roots) => builder.with_root_certificates(Arc::clone(roots)),
             None => builder.with_platform_verifier()?,
         };
-        let config = match self.identity.as_deref() {
-            Some((certificates, key)) => {
-                builder.with_client_auth_cert(certificates.clone(), key.clone_key())?
-            }
+        let config = match &self.identity {
+            Some(identity) => builder.with_client_cert_resolver(Arc::clone(identity)),
             None => builder.with_no_client_auth(),
         };
         Ok(Arc::clone(self.config.get_or_init(|| Arc::new(config))))
@@ -184,10 +195,48 @@ impl Hash for Tls {
     }
 }
 
-/// The default cryptography. A program can install another one for all of rustls.
+/// The files of a client certificate and of its key, and their last valid content.
+#[derive(Debug)]
+struct IdentityFiles {
+    paths: [PathBuf; 2],
+    last: Mutex<Arc<CertifiedKey>>,
+}
+
+impl IdentityFiles {
+    fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>, TlsError> {
+        let read = |path: &PathBuf| fs::read(path).map_err(|it| TlsError::File(path.clone(), it));
+        certified(&read(certificate)?, &read(key)?).map(Arc::new)
+    }
+}
+
+impl ResolvesClientCert for IdentityFiles {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        // a second read of a pipe could block for good
+        if self.paths.iter().all(|path| path.is_file()) {
+            match Self::read(&self.paths) {
+                Ok(identity) => *locked(&self.last) = identity,
+                Err(error) => tracing::warn!(%error, "the client keeps its former certificate"),
+            }
+        }
+        Some(Arc::clone(&locked(&self.last)))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// The cryptography that the program has installed for all of rustls, or else our default.
 #[expect(deprecated, reason = "the recommended provider takes minutes to build")]
-fn own_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+fn provider() -> Arc<CryptoProvider> {
+    let installed = CryptoProvider::get_default().cloned();
+    installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+}
+
+/// Reads a certificate and its key, and checks that they belong together.
+fn certified(certificate: &[u8], key: &[u8]) -> Result<CertifiedKey, TlsError> {
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
+    CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(TlsError::Unusable)
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {

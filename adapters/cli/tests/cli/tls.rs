@@ -1,12 +1,14 @@
 //! Nodes that need TLS and a client certificate, or a password from a file.
 
-use std::fs;
+use core::time::Duration;
+use std::{fs, thread};
 
 use quorlock_tests::certificates::Certificates;
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tests::{ports, turn};
 
-use crate::support::{outcome, quorlock_on, run_on};
+use crate::support::{Marks, Running, outcome, quorlock_on, run_on};
 
 #[test]
 fn a_program_runs_under_a_lock_on_an_encrypted_node() {
@@ -53,6 +55,38 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
         "{}",
         broken.stderr
     );
+}
+
+/// The certificate is replaced before its key. Then the server stops accepting the old certificate, as if it had expired.
+#[test]
+fn a_holder_reconnects_with_a_renewed_certificate() {
+    let _turn = turn::take();
+    let ([old, new], port) = ([None; 2].map(Certificates::new), ports::free());
+    let options = old.secure(Options::new(), port);
+    let server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
+    let (url, marks) = ([format!("rediss://127.0.0.1:{port}")], Marks::new());
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
+    command
+        .current_dir(marks.directory())
+        .env("QUORLOCK_CA_FILE", old.path("ca.pem"))
+        .env("QUORLOCK_CERT_FILE", old.path("client.pem"))
+        .env("QUORLOCK_KEY_FILE", old.path("client.key"));
+    let running = Running::start(command);
+    marks.wait_for("running");
+    let mut admin = Connection::to(&server);
+    for (file, trusted) in [("client.pem", &old), ("client.key", &new)] {
+        fs::write(old.path(file), new.read(file)).unwrap();
+        // after a new path, the server resumes no earlier TLS session
+        let authority = marks.path(file).display().to_string();
+        fs::write(&authority, trusted.read("ca.pem")).unwrap();
+        admin.order(&["CONFIG", "SET", "tls-ca-cert-file", &authority]);
+        admin.call(&["CLIENT", "KILL", "USER", "default"]);
+        thread::sleep(Duration::from_millis(2_200));
+    }
+    fs::remove_file(marks.path("running")).unwrap();
+    let done = running.finish();
+    assert_eq!(done.code(), 0, "{}", done.stderr);
 }
 
 #[test]
