@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Instant;
 use std::{env, fs};
 
-use quorlock_blocking::{BlockingClient, builder};
+use quorlock_blocking::{BlockingClient, Verdict, builder};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = env::args().skip(1);
@@ -25,7 +25,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         let guard = client.lock(key.as_encoded_bytes()).ttl(lease).acquire()?;
         let text = fs::read_to_string(&file).unwrap_or_default();
         let number: u64 = text.trim().parse().unwrap_or(0);
-        if guard.lost_within(hold).is_none() {
+        let writes = guard.lost_within(hold).is_none();
+        if writes {
             fs::write(&file, format!("{}\n", number + 1))?;
             done += 1;
         } else {
@@ -34,8 +35,11 @@ fn main() -> Result<(), Box<dyn Error>> {
             println!("lost {left:?} before the end of its validity");
         }
         let asked = Instant::now();
-        guard.release();
+        let verdict = guard.release().verdict;
         println!("released after {:?}", asked.elapsed());
+        if writes && verdict == Verdict::ExpiredEarlier {
+            return Err("the lock was lost: the number may be wrong".into());
+        }
     }
     client.close(Duration::from_secs(1));
     Ok(())

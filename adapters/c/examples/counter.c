@@ -118,7 +118,7 @@ static void ask(struct quorlock *client, const char *key, uint32_t lease) {
 
 int main(int argc, char **argv) {
     uint8_t random[24];
-    int count = argc - 5;
+    int count = argc - 5, has_written = 0;
     if (count < 1 || count > MAX_NODES || getrandom(random, sizeof random, 0) != sizeof random) {
         fprintf(stderr, "usage: counter FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]\n");
         return 64;
@@ -153,6 +153,7 @@ int main(int argc, char **argv) {
             continue;
         case QUORLOCK_ACQUIRED:
             number = add(path, -1);
+            has_written = 0;
             lock = next.lock;
             held_until = now() + hold;
             continue;
@@ -165,6 +166,10 @@ int main(int argc, char **argv) {
             continue;
         case QUORLOCK_RELEASED:
             printf("released after %.6fms\n", (double)(now() - asked) / 1e6);
+            if (has_written && !next.at) {
+                fprintf(stderr, "the lock was lost: the number may be wrong\n");
+                return 1;
+            }
             if (times > 0)
                 ask(client, key, lease);
             else
@@ -184,6 +189,7 @@ int main(int argc, char **argv) {
         if (now() >= held_until) {
             held_until = UINT64_MAX;
             add(path, number + 1);
+            has_written = 1;
             times--;
             asked = now();
             quorlock_release(client, asked, lock);

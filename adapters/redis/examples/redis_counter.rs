@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Instant;
 use std::{env, fs};
 
+use quorlock_redis::Verdict;
 use redis::Client;
 use redis::aio::ConnectionManagerConfig;
 
@@ -41,7 +42,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .trim()
             .parse()
             .unwrap_or(0);
-        if guard.run(tokio::time::sleep(hold)).await.is_ok() {
+        let writes = guard.run(tokio::time::sleep(hold)).await.is_ok();
+        if writes {
             fs::write(&file, format!("{}\n", number + 1))?;
             done += 1;
         } else {
@@ -51,8 +53,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
             println!("lost {left:?} before the end of its validity");
         }
         let asked = Instant::now();
-        guard.release().await;
+        let verdict = guard.release().await.verdict;
         println!("released after {:?}", asked.elapsed());
+        if writes && verdict == Verdict::ExpiredEarlier {
+            return Err("the lock was lost: the number may be wrong".into());
+        }
     }
     client.close(Duration::from_secs(1)).await;
     Ok(())

@@ -7,7 +7,7 @@
 //! let client = quorlock_redis::builder([("10.0.0.1", connection)])?.build()?;
 //! let guard = client.lock("invoice-7").acquire().await?;
 //! guard.run(async { /* .. */ }).await?; // stops the work if the lock is lost
-//! guard.release().await;
+//! println!("{}", guard.release().await); // the result, and the answer of each node
 //! # Ok(())
 //! # }
 //! ```

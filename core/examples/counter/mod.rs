@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::{env, fs};
 
 use quorlock_clock::Clock;
-use quorlock_core::event::Acquired;
+use quorlock_core::event::{Acquired, Verdict};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, CoreClient, Event, Instant, LockId, NodeConfig, Ttl, Wait,
 };
@@ -100,14 +100,22 @@ impl Work {
             };
             let text = fs::read_to_string(&self.file).unwrap_or_default();
             let number: u64 = text.trim().parse().unwrap_or(0);
-            if self.is_held(clock, valid_until, events)? {
+            let writes = self.is_held(clock, valid_until, events)?;
+            if writes {
                 fs::write(&self.file, format!("{}\n", number + 1))?;
                 done += 1;
             }
             let asked = clock.now();
             order(Order::Release(lock));
-            while !matches!(events.recv()?, Event::Released(_)) {}
+            let verdict = loop {
+                if let Event::Released(released) = events.recv()? {
+                    break released.verdict;
+                }
+            };
             println!("released after {:?}", clock.now().duration_since(asked));
+            if writes && verdict == Verdict::ExpiredEarlier {
+                return Err("the lock was lost: the number may be wrong".into());
+            }
         }
         order(Order::Close);
         while !matches!(events.recv()?, Event::Closed(_)) {}

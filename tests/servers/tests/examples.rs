@@ -242,6 +242,25 @@ fn loses_no_increment_after_a_pause(program: &Path) {
     assert_eq!(fs::read_to_string(work.file).unwrap(), "6\n");
 }
 
+/// The key is deleted while the client works. No renewal comes before the end of the work, so only the release shows the loss.
+fn fails_if_the_release_shows_a_loss(program: &Path) {
+    let directory = tempfile::tempdir().unwrap();
+    let servers = servers(1);
+    let work = Work {
+        file: &directory.path().join("counter"),
+        times: 1,
+        hold: Duration::from_secs(1),
+        lease: Duration::from_secs(10),
+        nodes: &addresses(&servers),
+    };
+    let mut client = start(program, &work);
+    let mut server = Connection::to(&servers[0]);
+    while server.call(&["DEL", "counter"]).bytes() != b":1\r\n" {
+        thread::sleep(Duration::from_millis(10));
+    }
+    assert_eq!(client.wait().unwrap().code(), Some(1));
+}
+
 /// The round trip to the nodes takes 60 ms.
 fn releases_in_one_round_trip(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
@@ -289,6 +308,11 @@ macro_rules! examples {
             #[test]
             fn tells_a_loss_before_validity_ends() {
                 super::tells_a_loss_in_time(&$program);
+            }
+
+            #[test]
+            fn fails_if_the_release_shows_a_loss() {
+                super::fails_if_the_release_shows_a_loss(&$program);
             }
 
             #[test]
