@@ -369,20 +369,23 @@ impl Job {
             .ok()
     }
 
-    /// How long the job is still marked as done on a quorum of the nodes. Also updates `doubt`.
+    /// How long the job is still marked as done on so many nodes that no host gets its lock. Also updates `doubt`.
     async fn marked_for(&self, doubt: &mut Option<Doubt>) -> Option<Duration> {
-        let asked = self.now();
+        let (client, asked) = (self.request.client(), self.now());
         let status = self.status().await?;
-        if let Holder::Done(left) = status.holder {
-            return Some(left);
+        // Every quorum has one of this many nodes. That may be less than a quorum, for example two of four nodes.
+        let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
+        let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
+        marks.sort_unstable();
+        if let Some(left) = marks.iter().nth_back(blocking - 1) {
+            return Some(*left);
         }
         // once the marks have expired, no answer can show whether there was a quorum of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
-            let needed = self.request.client().votes_needed();
             let silent = status.nodes.iter().filter(|(_, it)| it.is_err()).count();
-            if let Some(marks) = Doubt::of_marks(&status, asked, needed) {
+            if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
                 *doubt = Some(marks);
-            } else if silent < needed {
+            } else if silent < blocking {
                 // No quorum has the mark. But even a free lock may be a split vote, which another host is about to win.
                 *doubt = self.running_at(asked);
             }
@@ -411,19 +414,24 @@ impl Doubt {
         })
     }
 
-    /// The doubt if some nodes have the mark, and the nodes that have not answered could complete a quorum.
-    fn of_marks(status: &LockStatus, asked: Instant, needed: usize) -> Option<Self> {
-        let is_mark = |it: &&StoredLock| it.owner.as_deref() == Some(&Owner::DONE.text());
-        let answers = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let left = answers.filter(is_mark).filter_map(|it| it.left).min()?;
+    /// The doubt if some nodes have the mark, and the nodes that have not answered could make them `blocking` nodes.
+    fn of_marks(status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
+        let left = status.nodes.iter().filter_map(|it| mark(&it.1)).min()?;
         let problems = status
             .nodes
             .iter()
             .filter_map(|(name, answer)| match answer {
-                Ok(stored) => is_mark(&stored).then(|| (name.clone(), Problem::Marked)),
+                Ok(_) => mark(answer).map(|_| (name.clone(), Problem::Marked)),
                 Err(CommandError::NotSent(problem)) => Some((name.clone(), problem.clone())),
                 Err(_) => Some((name.clone(), Problem::Silent)),
             });
-        Self::new(asked, left, problems.collect()).filter(|it| it.problems.len() >= needed)
+        Self::new(asked, left, problems.collect()).filter(|it| it.problems.len() >= blocking)
     }
+}
+
+/// How long the mark of a job still lasts on a node, if the node has one.
+fn mark(answer: &Result<StoredLock, CommandError>) -> Option<Duration> {
+    let stored = answer.as_ref().ok()?;
+    let is_mark = stored.owner.as_deref() == Some(&Owner::DONE.text());
+    is_mark.then_some(stored.left.unwrap_or(Duration::MAX))
 }
