@@ -52,6 +52,8 @@ struct State {
     planned: u64,
     nodes: Vec<SimulatedNode>,
     links: Vec<Link>,
+    /// Until when an address refuses new connections; see [`Hosts::partition`].
+    barred: BTreeMap<SocketAddr, Duration>,
     random: Rng,
     /// See [`Hosts::rough`].
     is_rough: bool,
@@ -69,6 +71,8 @@ struct SimulatedNode {
     refuses_until: Duration,
     /// See [`Hosts::distant`].
     round_trip: Duration,
+    /// See [`Hosts::set_ahead`].
+    ahead: Duration,
 }
 
 enum Event {
@@ -116,6 +120,7 @@ impl Hosts {
                 frozen_until: Duration::ZERO,
                 refuses_until: Duration::ZERO,
                 round_trip: Duration::ZERO,
+                ahead: Duration::ZERO,
             }
         };
         Self(Arc::new(Shared {
@@ -127,6 +132,7 @@ impl Hosts {
                 planned: 0,
                 nodes: (0..nodes).map(node).collect(),
                 links: Vec::new(),
+                barred: BTreeMap::new(),
                 random: Rng::with_seed(seed),
                 is_rough: false,
                 is_uneven: false,
@@ -247,7 +253,7 @@ impl Hosts {
     /// Restarts a node without its keys.
     pub fn restart_empty(&self, node: usize) {
         let mut state = self.state();
-        let now = state.server_time();
+        let now = state.server_time(node);
         state.nodes[node].node.restart(now, StoredKeys::Lost);
         for link in state.links.iter_mut().filter(|link| link.node == node) {
             link.close();
@@ -267,6 +273,19 @@ impl Hosts {
             link.broken = true;
             link.reader.take().into_iter().for_each(Waker::wake);
         }
+    }
+
+    /// Cuts the connections to a node, and refuses new ones to this address. A node has its port on every IP address, so the
+    /// clients that use another one connect again.
+    pub fn partition(&self, address: SocketAddr, span: Duration) {
+        let until = self.time() + span;
+        self.state().barred.insert(address, until);
+        self.cut(usize::from(address.port()) - 1);
+    }
+
+    /// Sets how far the clock of a node is ahead.
+    pub fn set_ahead(&self, node: usize, span: Duration) {
+        self.state().nodes[node].ahead = span;
     }
 
     /// Lets the sockets to a node accept no bytes.
@@ -289,13 +308,16 @@ impl Hosts {
     #[must_use]
     pub fn look(&self, node: usize, key: &Bytes) -> Option<Bytes> {
         let state = self.state();
-        state.nodes[node].node.look(state.server_time(), key)?.value
+        state.nodes[node]
+            .node
+            .look(state.server_time(node), key)?
+            .value
     }
 
     /// Deletes a key on a node, as an operator does.
     pub fn delete(&self, node: usize, key: &str) {
         let mut state = self.state();
-        let now = state.server_time();
+        let now = state.server_time(node);
         let node = &mut state.nodes[node].node;
         let id = node.connect().expect("room for a connection");
         let mut input = BytesMut::new();
@@ -322,8 +344,8 @@ impl Hosts {
 }
 
 impl State {
-    fn server_time(&self) -> ServerTime {
-        BEGIN.after(self.now)
+    fn server_time(&self, node: usize) -> ServerTime {
+        BEGIN.after(self.now + self.nodes[node].ahead)
     }
 
     fn plan(&mut self, at: Duration, event: Event) -> (Duration, u64) {
@@ -393,7 +415,7 @@ impl State {
     }
 
     fn serve(&mut self, place: usize, bytes: &[u8]) {
-        let now = self.server_time();
+        let now = self.server_time(self.links[place].node);
         let link = &mut self.links[place];
         let (index, id) = (link.node, link.id);
         link.input.extend_from_slice(bytes);
@@ -443,7 +465,9 @@ impl Runtime for Hosts {
         }
         let mut state = self.state();
         let node = usize::from(address.port()) - 1;
-        if state.now < state.nodes[node].refuses_until {
+        if state.now < state.nodes[node].refuses_until
+            || state.barred.get(&address) > Some(&state.now)
+        {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let id = state.nodes[node].node.connect().map_err(io::Error::other)?;

@@ -1065,3 +1065,6 @@ fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
         assert_eq!(running.await.unwrap(), JobRun::Done(()));
     });
 }
+
+#[path = "hosts/changes.rs"]
+mod changes;
