@@ -369,24 +369,24 @@ impl Job {
             .ok()
     }
 
-    /// How long the job is still marked as done on so many nodes that no host gets its lock. Also updates `doubt`.
+    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt`.
     async fn marked_for(&self, doubt: &mut Option<Doubt>) -> Option<Duration> {
         let (client, asked) = (self.request.client(), self.now());
         let status = self.status().await?;
-        // Every quorum has one of this many nodes. That may be less than a quorum, for example two of four nodes.
+        // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
         let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();
         if let Some(left) = marks.iter().nth_back(blocking - 1) {
             return Some(*left);
         }
-        // once the marks have expired, no answer can show whether there was a quorum of them
+        // once the marks have expired, no answer can show whether there were enough of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
             let silent = status.nodes.iter().filter(|(_, it)| it.is_err()).count();
             if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
                 *doubt = Some(marks);
             } else if silent < blocking {
-                // No quorum has the mark. But even a free lock may be a split vote, which another host is about to win.
+                // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.
                 *doubt = self.running_at(asked);
             }
         }
@@ -394,7 +394,7 @@ impl Job {
     }
 }
 
-/// A quorum of nodes may have the mark of a job without this host knowing it. So this host must not run the job if it gets the
+/// Enough nodes may have the mark of a job without this host knowing it. So this host must not run the job if it gets the
 /// lock after these marks may have expired.
 struct Doubt {
     /// When the first mark expires, at the earliest.
@@ -414,7 +414,7 @@ impl Doubt {
         })
     }
 
-    /// The doubt if some nodes have the mark, and the nodes that have not answered could make them `blocking` nodes.
+    /// The doubt if some nodes have the mark, and at least `blocking` nodes have it or have not answered.
     fn of_marks(status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
         let left = status.nodes.iter().filter_map(|it| mark(&it.1)).min()?;
         let problems = status
