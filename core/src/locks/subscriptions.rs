@@ -189,7 +189,9 @@ impl KeyQueues {
     pub(super) fn keep_subscription(&mut self, locks: &Table, cx: &Context, id: Id) {
         if !self.needs_messages(locks, id) && !self.queues.has_timer(id) {
             let idle_until = cx.now + cx.config.timing.idle_subscription;
-            self.queues.set_timer(id, idle_until);
+            // a queue stays during its head start, so an earlier timer would only be set again
+            let yields_until = self.get(id).map_or(cx.now, |queue| queue.yields_until);
+            self.queues.set_timer(id, idle_until.max(yields_until));
         }
     }
 

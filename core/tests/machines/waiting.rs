@@ -234,6 +234,27 @@ fn a_turn_ends_although_the_subscription_has_ended_before() {
 }
 
 #[test]
+fn a_head_start_outlasts_a_subscription_that_ends_at_once() {
+    let mut config = config(1);
+    config.timing.idle_subscription = Duration::ZERO;
+    let mut world = waiting_in(world_of(&config));
+    free(&mut world, 0);
+    let acquire = world.command(Operation::Acquire);
+    world.now += Duration::from_micros(100);
+    world.answer(0, &acquire, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.now = at(120);
+    world.set.release(world.now, lock).unwrap();
+    world.set.handle_timeout(world.now);
+    while let Some(command) = world.next_command() {
+        assert_ne!(command.operation(), Operation::Acquire);
+    }
+    world.acquire(Wait::Forever);
+    world.no_command();
+    assert!(asks_by(&mut world, 122));
+}
+
+#[test]
 fn no_handover_follows_the_end_of_a_turn() {
     let mut world = after_a_rival();
     world.acquire(Wait::Forever);
