@@ -86,12 +86,20 @@ impl Locks {
         };
         // with fair queues, the nodes decide which waiter is next
         let is_fair = release.queue.is_some();
-        let is_over = queue.turn_ends.is_some_and(|at| at <= self.cx.now)
-            || queue.next().is_some() && queue.handovers >= limit;
-        if is_over && !is_fair {
-            queue.end_turn(self.cx.head_start());
+        let (now, next) = (self.cx.now, queue.next());
+        let is_last = next.is_some() && queue.handovers >= limit;
+        if !is_fair && (is_last || queue.turn_ends.is_some_and(|at| at <= now)) {
+            let until = self.cx.head_start();
+            // No other client can win if the next lock asks right behind the release. So the turn goes on if that lock has no
+            // time for a head start. After the last handover, it must pause all the same.
+            let waiter = next.and_then(|next| self.table.get(next).acquisition);
+            if is_last || waiter.is_none_or(|it| it.can_yield(now, until)) {
+                queue.end_turn(until);
+                self.cx.start_release(release);
+                return self.call_next(free, Some(until));
+            }
         }
-        let Some(next) = queue.next().filter(|_| is_fair || !is_over) else {
+        let Some(next) = next else {
             self.cx.start_release(release);
             return self.call_next(free, None);
         };

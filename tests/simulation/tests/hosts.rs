@@ -336,6 +336,34 @@ fn clients_that_hand_a_lock_over_do_not_starve_the_others() {
     }
 }
 
+/// The busy client's requests have too little time for a head start. With 40 ms of work, its turn ends before 16 handovers.
+#[test]
+fn requests_with_little_time_do_not_starve_another_client() {
+    for (tasks, work) in [(4, 3), (2, 40)] {
+        let world = Hosts::new(1, 0).distant(&[2]);
+        let [busy, other] = [(); 2].map(|()| world.builder().build().unwrap());
+        let task = |_| {
+            let (lock, clock) = (busy.lock("hot"), world.clone());
+            world.spawn(async move {
+                loop {
+                    let guard = lock.clone().acquire_within(Duration::from_millis(60)).await;
+                    clock.sleep(Duration::from_millis(work)).await;
+                    drop(guard);
+                }
+            })
+        };
+        let _tasks: Vec<_> = (0..tasks).map(task).collect();
+        let clock = world.clone();
+        world.run(async move {
+            for _ in 0..5 {
+                clock.sleep(Duration::from_millis(200)).await;
+                let guard = other.lock("hot").acquire_within(INTERVAL / 4).await;
+                guard.unwrap().release().await;
+            }
+        });
+    }
+}
+
 /// The first holder knows of no rivals, and may have 17 grants of 2 s. Each later turn is one grant. So in 90 s, a client has at
 /// least 28 chances of one in three.
 #[test]
