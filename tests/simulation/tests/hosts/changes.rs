@@ -166,8 +166,7 @@ impl Fleet {
                     world.sleep(ttl / 8 + world.random(ttl)).await;
                     record.lock().unwrap().guards[host] = None;
                 }
-                // without long pauses, two hosts may pass the lock back and forth for minutes
-                world.sleep(ttl / 8 + world.random(3 * ttl)).await;
+                world.sleep(world.random(ttl)).await;
             }
         }));
     }
