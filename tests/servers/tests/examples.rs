@@ -17,6 +17,7 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_embedded::{Trial, try_loop};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
@@ -223,9 +224,7 @@ fn loses_no_increment_after_a_pause(program: &Path) {
         nodes: &addresses(&servers),
     };
     let mut stopped = start(program, &work);
-    while keys(&servers[0]).is_empty() {
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_until("the lock", || !keys(&servers[0]).is_empty());
     thread::sleep(Duration::from_millis(600));
     let signal = |signal| kill_process(Pid::from_child(&stopped), signal).unwrap();
     signal(Signal::STOP);
@@ -255,9 +254,9 @@ fn fails_if_the_release_shows_a_loss(program: &Path) {
     };
     let mut client = start(program, &work);
     let mut server = Connection::to(&servers[0]);
-    while server.call(&["DEL", "counter"]).bytes() != b":1\r\n" {
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_until("the lock", || {
+        server.call(&["DEL", "counter"]).bytes() == b":1\r\n"
+    });
     assert_eq!(client.wait().unwrap().code(), Some(1));
 }
 

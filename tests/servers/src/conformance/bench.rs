@@ -125,8 +125,8 @@ pub(super) fn wait_ready(client: &Client) {
     });
 }
 
-/// Waits until a condition holds.
-pub(super) fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+/// Waits until a condition holds. Panics if that takes too long.
+pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     assert!(holds_within(HANG, condition), "{what}: not within {HANG:?}");
 }
 
