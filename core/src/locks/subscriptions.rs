@@ -185,7 +185,7 @@ impl KeyQueues {
         }
     }
 
-    /// Keeps an unused subscription for a while, because the next lock may soon want the key.
+    /// Keeps a queue with an unused subscription or a head start for a while, because the next lock may soon want the key.
     pub(super) fn keep_subscription(&mut self, locks: &Table, cx: &Context, id: Id) {
         if !self.needs_messages(locks, id) && !self.queues.has_timer(id) {
             let idle_until = cx.now + cx.config.timing.idle_subscription;
