@@ -10,6 +10,7 @@ use quorlock_tokio::{
     BuildError, Builder, Client, Fairness, Guard, Login, NodeStatus, NodeWatch, Problem,
     QuarantineCause, Request, RestartCheck, Timing, Warning,
 };
+use tokio::task::JoinHandle;
 
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
 use crate::exit::{Exit, Failed};
@@ -97,10 +98,12 @@ pub(crate) fn start(builder: Builder) -> Result<Client, Failed> {
 /// The clients, each with the keys that it locks.
 pub(crate) struct Clients {
     all: Vec<(GroupKeys, Client)>,
+    /// The tasks that report changes of the nodes, one for each client.
+    reporters: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
-    /// Starts the clients of a `quorlock run`. A release may take up to `patience`.
+    /// Starts the clients of a `quorlock run`, and reports changes of their nodes. A release may take up to `patience`.
     ///
     /// # Errors
     /// The configuration is not valid.
@@ -108,6 +111,7 @@ impl Clients {
         args: &RunArgs,
         groups: Vec<GroupKeys>,
         patience: Duration,
+        report: &Report,
     ) -> Result<Self, Failed> {
         let timing = Timing {
             release_timeout: patience,
@@ -127,15 +131,12 @@ impl Clients {
             }
             Ok((keys, client))
         };
-        let all = groups.into_iter().map(connect).collect::<Result<_, _>>()?;
-        Ok(Self { all })
-    }
-
-    /// Reports changes of the nodes in the background.
-    pub(crate) fn report_nodes(&self, report: &Report) {
-        for (_, client) in &self.all {
-            tokio::spawn(report_nodes(client.watch_nodes(), report.clone()));
-        }
+        let all: Vec<_> = groups.into_iter().map(connect).collect::<Result<_, _>>()?;
+        let reporters = all
+            .iter()
+            .map(|(_, client)| tokio::spawn(report_nodes(client.watch_nodes(), report.clone())))
+            .collect();
+        Ok(Self { all, reporters })
     }
 
     /// A request for all keys as one lock.
@@ -169,6 +170,8 @@ impl Clients {
         for closed in join_all(closing).await {
             unconfirmed.extend(closed.unconfirmed.iter().map(str::to_owned));
         }
+        // the clients have their own threads, so they may close before their last changes are reported
+        join_all(self.reporters).await;
         if !unconfirmed.is_empty() {
             tracing::warn!(
                 nodes = unconfirmed.join(", "),

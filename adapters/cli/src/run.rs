@@ -93,8 +93,7 @@ async fn session(
             error,
         )
     })?;
-    let clients = Clients::start(args, groups, CLOSE)?;
-    clients.report_nodes(report);
+    let clients = Clients::start(args, groups, CLOSE, report)?;
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
         let job = quorlock_tokio::Job::new(request).at_least(span);

@@ -90,6 +90,18 @@ fn one_line_per_node_says_how_long_why_and_what_to_do() {
     }
 }
 
+/// The client has its own thread, so it can fail and close before the task that reports the nodes has run.
+#[test]
+fn a_command_that_fails_at_once_still_reports_the_nodes() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    for _ in 0..100 {
+        let outcome = run(&fleet, &["--restart-check", "uptime", "--wait", "0"]);
+        let first = outcome.stderr.lines().next().unwrap();
+        assert!(first.starts_with("quorlock: node "), "{}", outcome.stderr);
+    }
+}
+
 #[test]
 fn strict_notices_that_nodes_were_flushed() {
     let _turn = turn::take();
