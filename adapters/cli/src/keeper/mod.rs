@@ -78,6 +78,7 @@ impl Keeper {
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let (ours, its) = UnixStream::pair()?;
+        send_stdin(&ours)?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
         let [job, session] = tree::own_group_and_session();
         let job = job.filter(|_| in_terminal);
@@ -91,7 +92,6 @@ impl Keeper {
             command.process_group(0);
         }
         let process = command.stdin(Stdio::from(OwnedFd::from(its))).spawn()?;
-        send_stdin(&ours)?;
         ours.set_nonblocking(true)?;
         let (news, orders) = tokio::net::UnixStream::from_std(ours)?.into_split();
         Ok(Self {
