@@ -137,6 +137,8 @@ struct Supervision {
 impl Supervision {
     /// Watches until all processes have ended, or may go on without the lock.
     fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
+        // orders may have come together with the first one; they are in the buffer, so the socket does not show them
+        self.follow_orders();
         while self.look_at_children() {
             let next = self.keep_deadline(Moment::now());
             let witness = self.witness.as_ref().map(|witness| witness.inbox().as_fd());
