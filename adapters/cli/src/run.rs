@@ -1,7 +1,7 @@
 //! `quorlock run`: acquires the lock, runs the command, releases the lock.
 
 use core::convert::Infallible;
-use core::future::pending;
+use core::future::{pending, poll_fn};
 use core::time::Duration;
 use std::env;
 use std::ffi::OsString;
@@ -21,6 +21,7 @@ use crate::nodes::{self, GroupKeys};
 use crate::report::{
     self, AcquiredLine, DoneLine, KeyNames, Millis, ReleasedLine, Report, RunEvent, unix_millis,
 };
+use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
 /// How long `quorlock` waits for all nodes to confirm the release.
@@ -33,12 +34,16 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 const LAST_LINES: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
+    let signals = match Signals::start() {
+        Ok(signals) => signals,
+        Err(error) => return report::end(Err(Failed::system("signals can't be caught", error))),
+    };
     let console = match Console::start() {
         Ok(console) => console,
         Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
     };
     let report = Report::new(console.clone(), args.json, args.quiet);
-    let exit = start(args, console, &report).unwrap_or_else(|failed| {
+    let exit = start(args, signals, console, &report).unwrap_or_else(|failed| {
         let exit = failed.exit;
         report.say(&RunEvent::Failed(failed));
         exit
@@ -47,7 +52,12 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
     exit
 }
 
-fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Failed> {
+fn start(
+    args: &RunArgs,
+    signals: Signals,
+    console: Console,
+    report: &Report,
+) -> Result<Exit, Failed> {
     start_log(console, args.verbose, args.quiet || args.json)?;
     let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
@@ -78,16 +88,17 @@ fn start(args: &RunArgs, console: Console, report: &Report) -> Result<Exit, Fail
         }
         None => (GroupKeys::of(&args.nodes, &locked)?, Vec::new()),
     };
-    block_on(session(args, &keys, groups, report))
+    block_on(session(args, &keys, groups, signals, report))
 }
 
 async fn session(
     args: &RunArgs,
     keys: &Keys,
     groups: Vec<GroupKeys>,
+    signals: Signals,
     report: &Report,
 ) -> Result<Exit, Failed> {
-    let mut supervisor = Supervisor::start().map_err(|error| {
+    let mut supervisor = Supervisor::start(signals).map_err(|error| {
         Failed::system(
             "the process that watches the command can't be started",
             error,
@@ -219,7 +230,7 @@ async fn acquire(
     tokio::select! {
         biased;
         // dropping the future of the request cancels it
-        signal = supervisor.interrupted() => {
+        signal = poll_fn(|cx| supervisor.poll_interrupted(cx)) => {
             let signal = signal.as_raw();
             let error = format_args!("signal {signal} ended the wait for the lock {keys}");
             Err(Failed::new(Exit::by_signal(signal), error))

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::net::UnixStream;
 
-use nix::sys::signal::{SIGCHLD, SigSet};
+use nix::sys::signal::{SIGCHLD, SigSet, SigmaskHow};
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
@@ -36,6 +36,8 @@ impl Signals {
     /// after `nohup quorlock run ..`, the command survives a hangup too. A blocked signal stays blocked. The exception is
     /// `SIGCHLD`: while it is ignored or blocked, this process does not learn that a child has ended.
     ///
+    /// Call this before the process starts a thread. Otherwise that thread may lose a signal.
+    ///
     /// # Errors
     /// The process has no file descriptor left.
     pub(crate) fn start() -> io::Result<Self> {
@@ -46,9 +48,13 @@ impl Signals {
                 || signal.is_some_and(|signal| !LEFT_ALONE.contains(&signal))
                     && !ignored_in(&status, *number)
         });
-        SigSet::from(SIGCHLD).thread_unblock()?;
         let (read, write) = UnixStream::pair()?;
-        SignalDelivery::with_pipe(read, write, SignalOnly, taken).map(Self)
+        // `signal_hook` drops a signal that comes while it installs the handler, so signals have to wait
+        let mut blocked = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        let delivery = SignalDelivery::with_pipe(read, write, SignalOnly, taken);
+        blocked.remove(SIGCHLD);
+        blocked.thread_set_mask()?;
+        delivery.map(Self)
     }
 
     /// Readable when a signal has arrived.

@@ -1,6 +1,7 @@
 //! Runs the command while the lock is held. Sends each new deadline to the [`keeper`](crate::keeper), and passes signals on.
 
 use core::pin::pin;
+use core::task::{Context, Poll};
 use core::time::Duration;
 use std::ffi::OsString;
 use std::io;
@@ -37,7 +38,7 @@ pub(crate) struct Ended {
     pub(crate) lost: Option<LostLine>,
 }
 
-/// Catches signals, and starts the keeper before the lock is acquired.
+/// Receives signals, and starts the keeper before the lock is acquired.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     signals: Signals,
@@ -48,8 +49,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// # Errors
     /// See [`Keeper::start`].
-    pub(crate) fn start() -> io::Result<Self> {
-        let signals = Signals::start()?;
+    pub(crate) fn start(signals: Signals) -> io::Result<Self> {
         let inbox = signals.inbox().try_clone()?;
         inbox.set_nonblocking(true)?;
         Ok(Self {
@@ -59,17 +59,22 @@ impl Supervisor {
         })
     }
 
-    /// Returns the next signal that ends the wait for the lock. This future may be dropped and called again.
-    pub(crate) async fn interrupted(&mut self) -> Signal {
-        loop {
-            for signal in next_signals(&self.signals_came, &mut self.signals).await {
-                if signal == Signal::CHILD {
-                    self.keeper.tend_children();
-                } else if !HARMLESS.contains(&signal) {
-                    return signal;
-                }
+    /// Returns the next signal that ends the wait for the lock. Each poll looks for signals, even if the event loop has not
+    /// reported them yet. So a signal that comes just before the grant keeps the command from starting.
+    pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>) -> Poll<Signal> {
+        if self.signals_came.poll_read_ready(cx).is_ready() {
+            drain(&self.signals_came);
+            // the next poll stores the waker
+            cx.waker().wake_by_ref();
+        }
+        for signal in self.signals.take() {
+            if signal == Signal::CHILD {
+                self.keeper.tend_children();
+            } else if !HARMLESS.contains(&signal) {
+                return Poll::Ready(signal);
             }
         }
+        Poll::Pending
     }
 
     /// Runs the command, and waits until all its processes have ended.
@@ -170,10 +175,14 @@ fn differ(one: Deadline, other: Deadline) -> bool {
 async fn next_signals(came: &UnixStream, signals: &mut Signals) -> Vec<Signal> {
     if came.readable().await.is_ok() {
         tokio::time::sleep(SPREAD).await;
-        // the socket gets one byte for each signal; only its arrival matters
-        while came.try_read(&mut [0; 64]).is_ok_and(|length| length > 0) {}
+        drain(came);
     }
     signals.take().collect()
+}
+
+/// The socket gets one byte for each signal. Only its arrival matters.
+fn drain(came: &UnixStream) {
+    while came.try_read(&mut [0; 64]).is_ok_and(|length| length > 0) {}
 }
 
 fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> Option<LostLine> {

@@ -1,14 +1,24 @@
 //! How `quorlock` passes signals on.
 
+use core::mem::MaybeUninit;
 use core::time::Duration;
+use std::ffi::OsString;
+use std::io::{self, IoSlice, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
-use super::support::{Marks, Running, assert_empty, run_on, run_script, through, wait_until};
+use super::support::{
+    Marks, Running, assert_empty, outcome, quorlock, run_on, run_script, through, wait_until,
+};
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
 const TRAPS: &str = r"
@@ -101,6 +111,97 @@ fn a_signal_from_before_the_start_does_not_hide_the_next_one() {
     marks.pid("pid");
     running.signal(Signal::TERM);
     assert_eq!(running.finish().code(), 7);
+}
+
+/// A library that sends `SIGTERM` to its process as soon as that installs a handler for it.
+const SIGNAL_AT_SIGACTION: &str = r#"
+    #define _GNU_SOURCE
+    #include <dlfcn.h>
+    #include <signal.h>
+    #include <stdlib.h>
+    #include <unistd.h>
+
+    int sigaction(int number, const struct sigaction *action, struct sigaction *former) {
+        __typeof__(sigaction) *real = dlsym(RTLD_NEXT, "sigaction");
+        int result = real(number, action, former);
+        if (number == SIGTERM && action) {
+            unsetenv("LD_PRELOAD");
+            kill(getpid(), SIGTERM);
+            /* another thread may take the signal */
+            usleep(50000);
+        }
+        return result;
+    }
+"#;
+
+#[test]
+fn a_signal_is_not_lost_while_its_handler_is_installed() {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    let (source, library) = (marks.path("signal.c"), marks.path("signal.so"));
+    std::fs::write(&source, SIGNAL_AT_SIGACTION).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]);
+    compiler.args([&library, &source]).arg("-ldl");
+    assert!(compiler.status().unwrap().success());
+    let mut command = run_on(&[], &["--embedded", "1", "key", "true"]);
+    command.env("LD_PRELOAD", library);
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+}
+
+#[test]
+fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    for _ in 0..3 {
+        let mut server = Connection::to(&fleet[0]);
+        server.call(&["SET", "key", "other"]);
+        server.call(&["CONFIG", "RESETSTAT"]);
+        let running = Running::start(run_on(&fleet.urls(), &["key", "true"]));
+        wait_until("a waiting quorlock", || {
+            (commands(&fleet[0]) > 0).then_some(())
+        });
+        running.signal(Signal::STOP);
+        server.call(&["DEL", "key"]);
+        // longer than the pause between two tries
+        thread::sleep(Duration::from_millis(300));
+        running.signal(Signal::TERM);
+        running.signal(Signal::CONT);
+        let outcome = running.finish();
+        assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+        assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
+        assert_empty(&fleet);
+    }
+}
+
+/// On a busy machine, the keeper reads the order to start and the next order at once. The test takes the place of
+/// `quorlock`, and writes both before the keeper runs.
+#[test]
+fn a_signal_right_after_the_start_is_passed_on_at_once() {
+    let (mut ours, its) = UnixStream::pair().unwrap();
+    let stdin = io::stdin();
+    let descriptors = [stdin.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let first = [IoSlice::new(b"\n")];
+    sendmsg(&ours, &first, &mut control, SendFlags::empty()).unwrap();
+    let never = Duration::from_secs(u32::MAX.into());
+    let start = json!({"Start": {
+        "command": [OsString::from("sleep"), OsString::from("10")],
+        "variables": [],
+        "background": "Wait",
+        "kill_after": never,
+        "deadline": {"terminate": never, "kill": never},
+    }});
+    let signal = json!({"Signal": Signal::TERM.as_raw()});
+    writeln!(ours, "{start}\n{signal}").unwrap();
+    let mut keeper = quorlock();
+    keeper.arg("__keeper").stdin(OwnedFd::from(its));
+    assert_eq!(outcome(keeper).code(), 0);
+    let news: serde_json::Value = serde_json::from_reader(ours).unwrap();
+    assert_eq!(news["Ended"]["status"], Signal::TERM.as_raw(), "{news}");
 }
 
 /// Signals all processes, as systemd does when it stops a service.
