@@ -191,7 +191,7 @@ pub struct Released {
 pub enum Verdict<T> {
     /// The lock was lost before this release. Another client may have got it before your work under the lock ended.
     ExpiredEarlier,
-    /// A quorum of nodes may still have our key. The release goes on in the background.
+    /// A quorum of nodes may still have our key, or their replicas may lack the mark of a job. The release goes on in the background.
     Unverified {
         /// When the last lease ends on all nodes.
         until: T,

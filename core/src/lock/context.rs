@@ -294,8 +294,13 @@ impl Context {
         released: ReleaseReply,
         acquired: AcquireReply,
     ) {
+        let Some(release) = self.releases.get_mut(id) else {
+            return;
+        };
+        if acquired == AcquireReply::Granted {
+            release.unreplicated.remove(node);
+        }
         if let AcquireReply::TooFewReplicas { .. } = acquired
-            && let Some(release) = self.releases.get_mut(id)
             && let Some((Owner::DONE, _)) = release.next_owner
         {
             release.on_unreplicated_mark(self.now, node, released);

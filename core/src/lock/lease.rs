@@ -380,6 +380,9 @@ impl Lease {
             let group = cx.group(&self.keys, self.may_hold);
             let left_out = cx.left_out_of_mark(group, self.may_hold);
             release.mark_done(cx.now, (group.voters, left_out), until, self.valid_until);
+            if cx.config.replication.is_some() {
+                release.unreplicated = group.voters;
+            }
         } else if let Some(mut places) = self.upkeep.places {
             // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);

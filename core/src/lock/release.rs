@@ -85,6 +85,8 @@ pub(crate) struct PendingRelease {
     given: NodeSet,
     /// Nodes that can't give the key to the next owner, so they delete it.
     only_delete: NodeSet,
+    /// Nodes whose replicas must confirm the mark of a job, and have not done so. No other answer replaces that.
+    pub(crate) unreplicated: NodeSet,
 }
 
 /// The caller that has requested a release.
@@ -132,6 +134,7 @@ impl PendingRelease {
             next_owner: None,
             given: NodeSet::EMPTY,
             only_delete: NodeSet::EMPTY,
+            unreplicated: NodeSet::EMPTY,
         }
     }
 
@@ -230,8 +233,7 @@ impl PendingRelease {
             reply = ReleaseReply::Released;
         }
         self.count(node, reply);
-        let is_done = matches!(self.next_owner, Some((Owner::DONE, until)) if until > now)
-            && !self.only_delete.contains(node);
+        let is_done = self.leaves_mark(now) && !self.only_delete.contains(node);
         if is_done && reply != ReleaseReply::HeldByOther {
             self.given.insert(node);
         } else if is_done && !self.given.contains(node) {
@@ -243,6 +245,11 @@ impl PendingRelease {
         if self.early.contains(node) && nodes.may_execute_late(node, self.window.from) {
             self.retry(node, self.window.until);
         }
+    }
+
+    /// Whether the release leaves the mark of a job, and the time of that mark is not over.
+    fn leaves_mark(&self, now: Instant) -> bool {
+        matches!(self.next_owner, Some((Owner::DONE, until)) if until > now)
     }
 
     /// The node has the mark of the job, but too few of its replicas do. It gets the mark again after a pause.
@@ -398,6 +405,9 @@ impl PendingRelease {
         if !self.repeated.is_empty() {
             self.repeated = nodes;
         }
+        if !self.unreplicated.is_empty() {
+            self.unreplicated = nodes;
+        }
         self.given = NodeSet::EMPTY;
         self.only_delete = NodeSet::EMPTY;
         self.retrying = NodeSet::EMPTY;
@@ -457,7 +467,8 @@ impl PendingRelease {
             .difference(self.repeated);
         let had_key = self.asked.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
-        let is_free = report.unknown.len() < self.needed;
+        let lacks_replicas = self.leaves_mark(now) && self.unreplicated.len() >= self.needed;
+        let is_free = report.unknown.len() < self.needed && !lacks_replicas;
         let is_certain = had_lost || had_key.difference(report.unknown).len() >= self.needed;
         let is_waiting = !self.unconfirmed().is_empty() && now < report_to.report_by;
         if is_waiting && !(is_free && is_certain) {
@@ -617,9 +628,11 @@ mod tests {
             let mut release = release(1, false);
             release.held = known;
             release.repeated = known;
+            release.unreplicated = known;
             release.retarget(after);
             let expected = if known.is_empty() { known } else { after };
             assert_eq!((release.held, release.repeated), (expected, expected));
+            assert_eq!(release.unreplicated, expected);
             assert_eq!((release.asked, release.unsent), (after, after));
         }
     }

@@ -5,13 +5,17 @@ use core::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorlock_core::{
     AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, Ttl, Wait,
-    commands::Operation, event::AcquireFailure, server::script,
+    commands::Operation,
+    event::{AcquireFailure, Verdict},
+    server::script,
 };
 use quorlock_resp::{Decoder, Value};
 
 use crate::support::cluster::DONE;
 use crate::support::wire::{HELLO, RUN, Wire, info};
-use crate::support::{Said, TTL, World, acquired, at, config, failure, held, millis, node, nodes};
+use crate::support::{
+    Said, TTL, World, acquired, at, config, failed, failure, held, millis, node, nodes, released,
+};
 
 const WAIT: &str = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$3\r\n200\r\n";
 /// The reply of a server to a test call of `WAIT`.
@@ -534,4 +538,52 @@ fn missing_replicas_are_not_reported_as_another_holder() {
             is_unreachable
         );
     }
+}
+
+/// The node has the mark, or may have it. It answers the repeat without a write, so no replica confirms the mark.
+#[test]
+fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
+    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
+    for (is_lost, is_error) in [(false, true), (false, false), (true, true), (true, false)] {
+        let mut world = World::with(&replicated(1, Replication::new(1)));
+        let lock = world.hold();
+        let mark = world.finish(lock);
+        if is_lost {
+            world.down(0);
+            world.answer(0, &mark, Said::ConnectionLost);
+            world.ready(0);
+        } else {
+            let short = Said::TooFewReplicas { got: 0, wanted: 1 };
+            world.answer(0, &mark, both(Said::Done, short));
+            world.run_to(100);
+        }
+        let again = world.command(Operation::HandOver);
+        if is_error {
+            world.answer(0, &again, failed("NOPERM no"));
+            let release = world.command(Operation::Release);
+            world.answer(0, &release, held(TTL));
+        } else {
+            world.answer(0, &again, both(held(TTL), Said::DeadlinePassed));
+        }
+        let verdict = released(world.event()).verdict;
+        assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict}");
+    }
+}
+
+/// Node 2 has the key of a waiter. Its answer must not stand in for the replicas of node 1.
+#[test]
+fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
+    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
+    let mut world = World::with(&replicated(3, Replication::new(1)));
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    let short = Said::TooFewReplicas { got: 0, wanted: 1 };
+    world.answer(0, &mark, both(Said::Done, Said::Done));
+    world.answer(1, &mark, both(Said::Done, short));
+    world.answer(2, &mark, both(held(TTL), held(TTL)));
+    world.run_to(100);
+    world.command(Operation::HandOver);
+    world.run_to(TTL);
+    let verdict = released(world.event()).verdict;
+    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict}");
 }

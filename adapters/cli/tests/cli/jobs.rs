@@ -344,6 +344,26 @@ fn a_mark_counts_only_if_the_replica_has_it() {
     }
 }
 
+/// The primary has the mark, and its replica is frozen. Then the primary refuses to write the mark again.
+#[test]
+fn a_refused_repeat_does_not_replace_the_replica() {
+    let _turn = turn::take();
+    let refusals: [&[&str]; 2] = [
+        &["CONFIG", "SET", "min-replicas-to-write", "2"],
+        &["ACL", "SETUSER", "default", "-pexpire"],
+    ];
+    for refusal in refusals {
+        let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+        replicas[0].follow(&fleet[0]);
+        let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
+        let running = end_job_without(&replicas[0], &fleet, &marks, &options);
+        thread::sleep(Duration::from_millis(500));
+        Connection::to(&fleet[0]).order(refusal);
+        let outcome = running.finish();
+        assert_eq!(outcome.code(), 74, "{refusal:?}: {}", outcome.stderr);
+    }
+}
+
 /// The mark replaces the key of the lock, so it needs no more memory.
 #[test]
 fn a_job_is_marked_on_a_server_that_is_full() {
