@@ -196,8 +196,8 @@ pub enum Verdict<T> {
         /// When the last lease ends on all nodes.
         until: T,
     },
-    /// No quorum of nodes has our key any more. If a connection broke during the release, the client can't tell whether that release
-    /// deleted the key or the key was gone before. It assumes that the release did.
+    /// No quorum of nodes has our key any more. After a broken connection or an unknown error, the client can't tell whether the
+    /// release deleted the key or the key was gone before. It assumes that the release did.
     Verified,
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct PendingRelease {
     unsent: NodeSet,
     /// Nodes that get the release again after a pause.
     retrying: NodeSet,
-    /// Nodes whose answer to an earlier release was lost. If the key is gone there, that release may have deleted it.
+    /// Nodes whose answer to an earlier release was lost, or was an unknown error. That release may have deleted the key.
     repeated: NodeSet,
     /// Nodes that may still execute an acquire from an earlier connection, perhaps after the release.
     early: NodeSet,
@@ -273,6 +273,9 @@ impl PendingRelease {
         error: &CommandError,
     ) -> bool {
         self.pending.remove(node);
+        if error.server().is_some_and(ServerError::is_unknown) {
+            self.repeated.insert(node);
+        }
         match error {
             CommandError::ConnectionLost => {
                 self.reloaded.remove(node);
@@ -306,6 +309,9 @@ impl PendingRelease {
     /// A node has refused the handover that included this release. It gets the release again, at once or after a pause.
     pub(crate) fn on_handover_refused(&mut self, now: Instant, node: NodeId, error: &ServerError) {
         self.pending.remove(node);
+        if error.is_unknown() {
+            self.repeated.insert(node);
+        }
         // a full server can still delete a key
         let is_full = error.message().starts_with("OOM");
         if self.next_owner.is_some() && error.kind() == ErrorKind::Transient && !is_full {

@@ -79,7 +79,8 @@ impl ServerError {
     /// Reads the line of an error, without its leading `-`.
     #[must_use]
     pub fn new(line: &[u8]) -> Self {
-        let kind = classify(line);
+        // a new error of a future server costs a vote, but does not stop the client
+        let kind = classify(line).unwrap_or(ErrorKind::Transient);
         let text = String::from_utf8_lossy(line.get(..MESSAGE_MAX).unwrap_or(line));
         // one line without control characters, because the text goes into logs and terminals
         let clean = |c: char| if c.is_control() { '\u{fffd}' } else { c };
@@ -107,6 +108,11 @@ impl ServerError {
             || matches!(code, Some("BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN"))
     }
 
+    /// Whether no table has this error. It may come from a proxy that has passed the command on.
+    pub(crate) fn is_unknown(&self) -> bool {
+        classify(self.message.as_bytes()).is_none()
+    }
+
     /// The words of the server, at most 256 bytes.
     #[must_use]
     pub fn message(&self) -> &str {
@@ -127,9 +133,8 @@ impl fmt::Display for ServerError {
     }
 }
 
-/// The meaning of an error. Unknown errors are transient, so that a new error of a future server costs a vote, but does not stop
-/// the client.
-fn classify(line: &[u8]) -> ErrorKind {
+/// The meaning of an error; `None` if it is unknown.
+fn classify(line: &[u8]) -> Option<ErrorKind> {
     let first = line.split(|byte| *byte == b' ').next().unwrap_or(line);
     let by_code = |word: &[u8]| {
         CODES
@@ -138,19 +143,17 @@ fn classify(line: &[u8]) -> ErrorKind {
             .map(|(_, kind)| *kind)
     };
     if let Some(kind) = by_code(first) {
-        return kind;
+        return Some(kind);
     }
     let contains = |text: &str| {
         line.windows(text.len())
             .any(|part| part.eq_ignore_ascii_case(text.as_bytes()))
     };
     if let Some((_, kind)) = TEXTS.iter().find(|(text, _)| contains(text)) {
-        return *kind;
+        return Some(*kind);
     }
-    let inner = line
-        .split(|byte| !byte.is_ascii_uppercase())
-        .find_map(by_code);
-    inner.unwrap_or(ErrorKind::Transient)
+    line.split(|byte| !byte.is_ascii_uppercase())
+        .find_map(by_code)
 }
 
 #[cfg(test)]

@@ -186,6 +186,35 @@ fn a_release_is_repeated_after_a_passing_error_only() {
     );
 }
 
+/// A proxy may have passed the first release on. A server that answers `READONLY` has not executed it.
+#[test]
+fn after_an_unknown_error_a_missing_key_is_no_loss() {
+    for (error, verdict) in [
+        ("ERR upstream timed out", Verdict::Verified),
+        ("READONLY You can't write", Verdict::ExpiredEarlier),
+    ] {
+        let mut world = World::new(1);
+        let lock = world.hold();
+        world.set.release(world.now, lock).unwrap();
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, failed(error));
+        world.run_to(100);
+        let again = world.command(Operation::Release);
+        world.answer(0, &again, Said::Missing);
+        assert_eq!(released(world.event()).verdict, verdict, "{error}");
+
+        // the repeat finds the mark of the job, which is the key of another owner
+        let mut world = World::new(1);
+        let lock = world.hold();
+        let mark = world.finish(lock);
+        world.answer(0, &mark, failed(error));
+        world.run_to(100);
+        let again = world.command(Operation::HandOver);
+        world.answer(0, &again, both(held(TTL), Said::Done));
+        assert_eq!(released(world.event()).verdict, verdict, "{error}");
+    }
+}
+
 #[test]
 fn noscript_sends_the_text() {
     let mut world = World::new(1);
