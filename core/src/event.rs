@@ -289,9 +289,12 @@ pub struct Inspected {
 /// Who held a lock when the nodes were asked. This may have changed since, so it does not replace a lock of your own.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holder {
+    /// No owner has a quorum, but so many nodes have a key or a mark that no client gets the lock. That lasts for this long, unless
+    /// the keys are released or renewed; `None` if they never expire. It also happens for a moment when clients compete.
+    Blocked(Option<Duration>),
     /// A job is done, and a quorum of nodes has marked it. No client gets the lock for this long.
     Done(Duration),
-    /// No owner has a quorum, and none would have one even if all silent nodes had its key.
+    /// No owner has a quorum, and none would have one even if all silent nodes had its key. The known keys do not block the lock.
     Free,
     /// A quorum of nodes has the key of this owner.
     Held {
@@ -332,7 +335,19 @@ impl Inspected {
                     left: last.filter(|left| *left < Duration::MAX),
                 }
             }
-            _ if most + unanswered < self.needed => Holder::Free,
+            _ if most + unanswered < self.needed => {
+                let keys = stored().filter(|lock| lock.owner.is_some());
+                let mut leases: Vec<_> = keys.map(|it| it.left.unwrap_or(Duration::MAX)).collect();
+                leases.sort_unstable();
+                // a quorum can do without this many nodes
+                let spare = self.nodes.len().saturating_sub(self.needed);
+                leases
+                    .into_iter()
+                    .nth_back(spare)
+                    .map_or(Holder::Free, |left| {
+                        Holder::Blocked((left < Duration::MAX).then_some(left))
+                    })
+            }
             _ => Holder::Unknown,
         }
     }
@@ -396,12 +411,16 @@ mod tests {
             left: (left > 0).then(|| Duration::from_secs(left)),
         };
         let (a, b) = (|left| Ok(stored("a", left)), |left| Ok(stored("b", left)));
+        let blocked = |left| Holder::Blocked(Some(Duration::from_secs(left)));
         let table = [
             ([a(5), a(7), b(9)], held("a", 5)),
             ([a(3), a(7), a(5)], held("a", 5)),
             ([a(0), a(7), a(0)], held("a", 0)),
             ([a(1), b(1), b(2)], held("b", 1)),
-            ([a(1), b(1), free()], Holder::Free),
+            ([a(1), b(2), free()], blocked(1)),
+            ([a(3), b(0), Ok(stored("c", 2))], blocked(3)),
+            ([a(0), b(0), free()], Holder::Blocked(None)),
+            ([a(1), free(), free()], Holder::Free),
             ([free(), silent(), free()], Holder::Free),
             ([a(1), silent(), free()], Holder::Unknown),
             ([silent(), silent(), free()], Holder::Unknown),

@@ -49,6 +49,10 @@ pub(crate) struct KeyLine {
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum Holding {
+    Blocked {
+        #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
+        left: Option<Millis>,
+    },
     /// The mark of a job that is done.
     Done {
         #[serde(rename = "left_ms")]
@@ -75,6 +79,7 @@ impl Holding {
     /// The state without the remaining time, such as "free".
     pub(crate) fn state(&self) -> String {
         match self {
+            Self::Blocked { .. } => "blocked by keys on some nodes, without a holder".to_owned(),
             Self::Done { .. } => "done".to_owned(),
             Self::Free => "free".to_owned(),
             Self::Held { owner, client, .. } => {
@@ -89,7 +94,8 @@ impl Holding {
     pub(crate) fn rest(&self) -> String {
         match self {
             Self::Done { left } => format!(", again in {}", span(left.0)),
-            Self::Held { left, .. } => match left {
+            Self::Blocked { left: Some(left) } => format!(", free in {}", span(left.0)),
+            Self::Blocked { left } | Self::Held { left, .. } => match left {
                 Some(left) => format!(", {} left", span(left.0)),
                 None => ", without a TTL".to_owned(),
             },
@@ -150,6 +156,9 @@ impl Observer {
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
     pub(crate) fn line(&self, key: Bytes, status: &LockStatus) -> KeyLine {
         let holding = match &status.holder {
+            Holder::Blocked(left) => Holding::Blocked {
+                left: left.map(Millis),
+            },
             Holder::Done(left) => Holding::Done {
                 left: Millis(*left),
             },
@@ -242,7 +251,7 @@ impl Observer {
 pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
     match &lock.holder {
         Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
-        Holder::Done(_) | Holder::Free | Holder::Unknown => None,
+        Holder::Blocked(_) | Holder::Done(_) | Holder::Free | Holder::Unknown => None,
     }
 }
 

@@ -147,9 +147,11 @@ fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
 fn why_kept(former: &LockStatus, now: &LockStatus) -> Option<&'static str> {
     let is_kept = match (&former.holder, &now.holder) {
         (_, Holder::Free) => false,
+        // new keys are those of waiters that compete for the lock
+        (_, Holder::Blocked(_)) => owners(now).any(|it| owners(former).any(|old| old == it)),
         (Holder::Unknown, _) | (_, Holder::Unknown) | (Holder::Done(_), Holder::Done(_)) => true,
         (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,
-        (Holder::Free | Holder::Done(_) | Holder::Held { .. }, _) => false,
+        (Holder::Blocked(_) | Holder::Free | Holder::Done(_) | Holder::Held { .. }, _) => false,
     };
     let lacks_answers = |status: &LockStatus| {
         let mut errors = status.nodes.iter().filter_map(|(_, it)| it.as_ref().err());
@@ -162,6 +164,11 @@ fn why_kept(former: &LockStatus, now: &LockStatus) -> Option<&'static str> {
         "the lock was not taken away: its key is not from quorlock, or can't be changed; \
          if no program needs the key, delete it on each node"
     })
+}
+
+fn owners(status: &LockStatus) -> impl Iterator<Item = &Bytes> {
+    let answers = status.nodes.iter();
+    answers.filter_map(|(_, it)| it.as_ref().ok()?.owner.as_ref())
 }
 
 fn answer(

@@ -86,6 +86,7 @@ impl Client {
     /// use quorlock_driver::Holder;
     ///
     /// match client.inspect("invoice-7").await?.holder {
+    ///     Holder::Blocked(left) => println!("no holder, but keys on some nodes block it for {left:?}"),
     ///     Holder::Done(left) => println!("a job is done, and may run again in {left:?}"),
     ///     Holder::Free => println!("free"),
     ///     Holder::Held { left, .. } => println!("held, free in {left:?} at the latest"),

@@ -61,6 +61,31 @@ fn unlock_fails_if_the_mark_of_a_job_stays() {
     assert_eq!(refused.code(), 69, "{}", refused.stdout);
 }
 
+/// One node of two has the mark of a job, or a key that `unlock` may not delete.
+#[test]
+fn a_lock_that_no_client_can_get_is_not_called_free() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(2);
+    let ask = |command, key| outcome(quorlock_on(command, &fleet.urls(), &[key]));
+    let job = outcome(run_on(&fleet.urls(), &["--every", "1h", "job", "true"]));
+    assert_eq!(job.code(), 0, "{}", job.stderr);
+    Connection::to(&fleet[0]).call(&["DEL", "job"]);
+    for command in ["status", "list"] {
+        let shown = ask(command, "job").stdout;
+        assert!(shown.contains(" blocked by "), "{shown}");
+        assert!(shown.contains("free in "), "{shown}");
+    }
+    let unlocked = ask("unlock", "job");
+    assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
+    assert!(
+        unlocked.stdout.contains("`job`: free"),
+        "{}",
+        unlocked.stdout
+    );
+    Connection::to(&fleet[0]).order(&["SET", "job", "foreign"]);
+    assert_eq!(ask("unlock", "job").code(), 69);
+}
+
 #[test]
 fn all_that_is_held_is_listed_and_nothing_else() {
     let _turn = turn::take();
