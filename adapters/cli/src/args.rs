@@ -239,8 +239,8 @@ pub(crate) struct NodeArgs {
     #[arg(long, requires = "password_file", env = "QUORLOCK_USER")]
     pub(crate) user: Option<String>,
 
-    /// For rediss:// URLs: a PEM file with the authorities that sign the certificates of the servers [default: those that the
-    /// operating system trusts].
+    /// For rediss:// URLs: a PEM file with the authorities that sign the certificates of the servers. Each new connection reads
+    /// it again [default: those that the operating system trusts].
     #[arg(long, env = "QUORLOCK_CA_FILE")]
     pub(crate) ca_file: Option<PathBuf>,
 

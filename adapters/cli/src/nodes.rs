@@ -176,9 +176,8 @@ impl PasswordFile {
 pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     let mut tls = Tls::new();
     if let Some(path) = &args.ca_file {
-        let name = |error: &dyn Display| Failed::usage(format!("{}: {error}", path.display()));
-        let pem = fs::read(path).map_err(|error| name(&error))?;
-        tls = tls.ca(&pem).map_err(|error| name(&error))?;
+        let name = |error| Failed::usage(format!("{}: {error}", path.display()));
+        tls = tls.ca_file(path).map_err(name)?;
     }
     if let (Some(certificate), Some(key)) = (&args.cert_file, &args.key_file) {
         let name = |error| {

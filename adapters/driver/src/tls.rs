@@ -44,6 +44,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     roots: Option<Arc<RootCertStore>>,
+    /// If set, it replaces `roots`.
+    ca_file: Option<Arc<PemFiles<RootCertStore, 1>>>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
     server_name: Option<ServerName<'static>>,
     /// Created for the first connection.
@@ -83,14 +85,22 @@ impl Tls {
     /// # Errors
     /// `pem` has no valid certificate.
     pub fn ca(mut self, pem: &[u8]) -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(pem)? {
-            roots.add(certificate).map_err(TlsError::Unusable)?;
-        }
-        self.roots = Some(Arc::new(roots));
+        (self.roots, self.ca_file) = (Some(Arc::new(roots(pem)?)), None);
         // builds the configuration again, so that errors show up early
         self.config = Arc::default();
         self.config().map_err(TlsError::Unusable)?;
+        Ok(self)
+    }
+
+    /// Like [`ca`](Self::ca), for authorities that change: the client reads the file again for each new connection, as it does
+    /// with [`identity_files`](Self::identity_files).
+    ///
+    /// # Errors
+    /// The file can't be read now, or has no valid certificate.
+    pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Result<Self, TlsError> {
+        let file = PemFiles::new([path.into()], |[path]| roots(&read(path)?))?;
+        self.ca_file = Some(Arc::new(file));
+        self.config = Arc::default();
         Ok(self)
     }
 
@@ -118,8 +128,7 @@ impl Tls {
         key: impl Into<PathBuf>,
     ) -> Result<Self, TlsError> {
         let paths = [certificate.into(), key.into()];
-        let last = Mutex::new(IdentityFiles::read(&paths)?);
-        let identity = IdentityFiles { paths, last };
+        let identity = PemFiles::new(paths, |[own, key]| certified(&read(own)?, &read(key)?))?;
         self.identity = Some(Arc::new(identity));
         self.config = Arc::default();
         Ok(self)
@@ -142,14 +151,19 @@ impl Tls {
         }
         let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions()?;
-        let builder = match &self.roots {
-            Some(roots) => builder.with_root_certificates(Arc::clone(roots)),
+        let from_file = self.ca_file.as_ref().map(|file| file.current());
+        let builder = match from_file.or_else(|| self.roots.clone()) {
+            Some(roots) => builder.with_root_certificates(roots),
             None => builder.with_platform_verifier()?,
         };
         let config = match &self.identity {
             Some(identity) => builder.with_client_cert_resolver(Arc::clone(identity)),
             None => builder.with_no_client_auth(),
         };
+        if self.ca_file.is_some() {
+            // a kept configuration would also resume the sessions of servers that are no longer trusted
+            return Ok(Arc::new(config));
+        }
         Ok(Arc::clone(self.config.get_or_init(|| Arc::new(config))))
     }
 
@@ -195,30 +209,39 @@ impl Hash for Tls {
     }
 }
 
-/// The files of a client certificate and of its key, and their last valid content.
+/// Files that may be renewed, and their last valid content.
 #[derive(Debug)]
-struct IdentityFiles {
-    paths: [PathBuf; 2],
-    last: Mutex<Arc<CertifiedKey>>,
+struct PemFiles<T, const N: usize> {
+    paths: [PathBuf; N],
+    read: ReadFiles<T, N>,
+    last: Mutex<Arc<T>>,
 }
 
-impl IdentityFiles {
-    fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>, TlsError> {
-        let read = |path: &PathBuf| fs::read(path).map_err(|it| TlsError::File(path.clone(), it));
-        certified(&read(certificate)?, &read(key)?).map(Arc::new)
+type ReadFiles<T, const N: usize> = fn(&[PathBuf; N]) -> Result<T, TlsError>;
+
+impl<T, const N: usize> PemFiles<T, N> {
+    fn new(paths: [PathBuf; N], read: ReadFiles<T, N>) -> Result<Self, TlsError> {
+        let last = Mutex::new(Arc::new(read(&paths)?));
+        Ok(Self { paths, read, last })
+    }
+
+    fn current(&self) -> Arc<T> {
+        // a second read of a pipe could block for good
+        if self.paths.iter().all(|path| path.is_file()) {
+            match (self.read)(&self.paths) {
+                Ok(content) => *locked(&self.last) = Arc::new(content),
+                Err(error) => {
+                    tracing::warn!(%error, files = ?self.paths, "the client keeps its former certificates");
+                }
+            }
+        }
+        Arc::clone(&locked(&self.last))
     }
 }
 
-impl ResolvesClientCert for IdentityFiles {
+impl ResolvesClientCert for PemFiles<CertifiedKey, 2> {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        // a second read of a pipe could block for good
-        if self.paths.iter().all(|path| path.is_file()) {
-            match Self::read(&self.paths) {
-                Ok(identity) => *locked(&self.last) = identity,
-                Err(error) => tracing::warn!(%error, "the client keeps its former certificate"),
-            }
-        }
-        Some(Arc::clone(&locked(&self.last)))
+        Some(self.current())
     }
 
     fn has_certs(&self) -> bool {
@@ -231,6 +254,18 @@ impl ResolvesClientCert for IdentityFiles {
 fn provider() -> Arc<CryptoProvider> {
     let installed = CryptoProvider::get_default().cloned();
     installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+}
+
+fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| TlsError::File(path.clone(), error))
+}
+
+fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(pem)? {
+        roots.add(certificate).map_err(TlsError::Unusable)?;
+    }
+    Ok(roots)
 }
 
 /// Reads a certificate and its key, and checks that they belong together.

@@ -89,6 +89,37 @@ fn a_holder_reconnects_with_a_renewed_certificate() {
     assert_eq!(done.code(), 0, "{}", done.stderr);
 }
 
+/// The file of the authority is empty for a while. Then it names a new authority, and the server gets a certificate from that one.
+#[test]
+fn a_holder_reconnects_after_a_change_of_the_authority() {
+    let _turn = turn::take();
+    let ([old, new], port) = ([None; 2].map(Certificates::new), ports::free());
+    let options = old.secure(Options::new(), port);
+    let options = options.with_line("tls-auth-clients no");
+    let server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
+    let (url, marks) = ([format!("rediss://127.0.0.1:{port}")], Marks::new());
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
+    let trusted = marks.path("trusted.pem");
+    fs::write(&trusted, old.read("ca.pem")).unwrap();
+    command
+        .current_dir(marks.directory())
+        .env("QUORLOCK_CA_FILE", &trusted);
+    let running = Running::start(command);
+    marks.wait_for("running");
+    let mut admin = Connection::to(&server);
+    for (authority, own) in [(Vec::new(), &old), (new.read("ca.pem"), &new)] {
+        fs::write(&trusted, authority).unwrap();
+        let [pem, key] = ["server.pem", "server.key"].map(|it| own.path(it).display().to_string());
+        admin.order(&["CONFIG", "SET", "tls-cert-file", &pem, "tls-key-file", &key]);
+        admin.call(&["CLIENT", "KILL", "USER", "default"]);
+        thread::sleep(Duration::from_millis(2_200));
+    }
+    fs::remove_file(marks.path("running")).unwrap();
+    let done = running.finish();
+    assert_eq!(done.code(), 0, "{}", done.stderr);
+}
+
 #[test]
 fn a_password_comes_from_a_file() {
     let _turn = turn::take();
