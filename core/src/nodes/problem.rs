@@ -5,7 +5,7 @@ use core::fmt;
 use core::time::Duration;
 
 use super::id::MAX_NODES;
-use super::quarantine::Quarantine;
+use super::quarantine::{ARMED_KEY, Quarantine};
 use crate::time::{Instant, Ttl};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -162,8 +162,9 @@ impl fmt::Display for Problem {
             Self::OtherMaxTtl { node, ours } => write!(
                 f,
                 "it is armed for a longest lease of {} ms, but this client has {ours}: use one max_ttl for all \
-                 clients",
-                node.as_millis()
+                 clients. To change it, stop all clients, wait {node:?}, and delete the key {} on each node",
+                node.as_millis(),
+                ARMED_KEY.escape_ascii()
             ),
             Self::TokenTooLow => f.write_str("another client acquired the lock meanwhile"),
             Self::Overloaded => f.write_str("too many commands are waiting for its answer"),

@@ -376,6 +376,7 @@ fn clients_that_differ_in_the_longest_lease(plain: &Options) {
     };
     assert_eq!(problem, expected);
     assert!(text.contains("use one max_ttl for all clients"), "{text}");
+    assert!(text.contains("delete the key quorlock:armed"), "{text}");
     smol::block_on(async {
         hold_once(&client(RestartCheck::Off)).await.unwrap();
         hold_once(&client_of([&server], &[0], RestartCheck::Strict))
