@@ -95,12 +95,17 @@ pub(crate) struct PrimaryWatch {
 /// chosen last. It outlasts connections, so that a client does not return to an old primary only because a stale sentinel answers
 /// first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NewestPrimary(Arc<Mutex<Option<(NamedPrimary, Instant)>>>);
+pub(crate) struct NewestPrimary {
+    answer: Arc<Mutex<Option<(NamedPrimary, Instant)>>>,
+    /// Until when the client waits for a majority, because a minority has named another primary. With a short connect timeout,
+    /// that takes several attempts.
+    doubt_ends: Arc<Mutex<Option<Instant>>>,
+}
 
 impl NewestPrimary {
     /// Notes the answer of a sentinel. Fails if it is out of date.
     fn check(&self, named: NamedPrimary, now: Instant) -> io::Result<NamedPrimary> {
-        let mut newest = locked(&self.0);
+        let mut newest = locked(&self.answer);
         newest.take_if(|(_, at)| *at + REMEMBERED <= now);
         match &*newest {
             Some((newest, _)) if named != *newest && named.epoch <= newest.epoch => {
@@ -118,7 +123,7 @@ impl NewestPrimary {
 
     /// Notes the primary that the client has chosen, unless its epoch is lower.
     fn choose(&self, chosen: &NamedPrimary) {
-        if let Some((newest, _)) = &mut *locked(&self.0)
+        if let Some((newest, _)) = &mut *locked(&self.answer)
             && chosen.epoch >= newest.epoch
         {
             newest.clone_from(chosen);
@@ -127,7 +132,7 @@ impl NewestPrimary {
 
     /// `None` if no sentinel has answered so far.
     fn endpoint(&self) -> Option<Endpoint> {
-        Some(locked(&self.0).as_ref()?.0.endpoint.clone())
+        Some(locked(&self.answer).as_ref()?.0.endpoint.clone())
     }
 }
 
@@ -206,11 +211,13 @@ impl Sentinels {
                 && newest.endpoint().is_some_and(|it| it != best.endpoint)
                 && 2 * rank(best, &named).1 <= count
             {
-                return Poll::Pending;
+                let end = *locked(&newest.doubt_ends).get_or_insert(runtime.now() + PATIENCE);
+                return alarm.poll(cx, runtime, deadline.map_or(end, |it| it.max(end)));
             }
             deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
         })
         .await;
+        *locked(&newest.doubt_ends) = None;
         said
     }
 }

@@ -216,6 +216,31 @@ fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
     }
 }
 
+/// The sentinels name no epoch. One is frozen, and the other one names a new primary. Each attempt to connect ends before the client
+/// has given up on the frozen one.
+#[test]
+fn a_short_connect_timeout_does_not_prolong_the_wait_for_a_frozen_sentinel() {
+    let _turn = turn::take();
+    let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
+    let user = Options::new().with_line("user default on nopass ~* &* +@all -sentinel|master");
+    let [stale, fresh] = [&old, &new].map(|primary| sentinel_of(primary, 1, &user));
+    let (first, second) = (stale.address(), fresh.address());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
+    let builder = quorlock_smol::builder().timing(Timing {
+        connect_timeout: Duration::from_secs(2),
+        ..TIMING
+    });
+    let builder = builder.restart_check(RestartCheck::Off);
+    let client = builder.nodes([url]).unwrap().build().unwrap();
+    smol::block_on(lock_on(&client, &old));
+    stale.pause();
+    old.kill();
+    let began = Instant::now();
+    smol::block_on(lock_on(&client, &new));
+    let waited = began.elapsed();
+    assert!((3..10).contains(&waited.as_secs()), "{waited:?}");
+}
+
 /// A new client knows no epoch, so one answer of three is not enough.
 #[test]
 fn a_new_client_waits_for_half_of_the_sentinels() {
