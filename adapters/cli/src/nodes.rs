@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
-use quorlock_tokio::{Credentials, Keys, NodeUrl, Tls};
+use quorlock_tokio::{Credentials, Keys, NodeUrl, Tls, TlsError};
 
 use crate::args::NodeArgs;
 use crate::exit::Failed;
@@ -174,16 +174,22 @@ impl PasswordFile {
 /// # Errors
 /// A file can't be read, or has no valid certificate or key.
 pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
+    let failed = |files: &dyn Display, error| {
+        if let TlsError::File(..) = error {
+            // this error names its file
+            Failed::usage(error)
+        } else {
+            Failed::usage(format!("{files}: {error}"))
+        }
+    };
     let mut tls = Tls::new();
     if let Some(path) = &args.ca_file {
-        let name = |error| Failed::usage(format!("{}: {error}", path.display()));
+        let name = |error| failed(&path.display(), error);
         tls = tls.ca_file(path).map_err(name)?;
     }
     if let (Some(certificate), Some(key)) = (&args.cert_file, &args.key_file) {
-        let name = |error| {
-            let (certificate, key) = (certificate.display(), key.display());
-            Failed::usage(format!("{certificate} and {key}: {error}"))
-        };
+        let files = format!("{} and {}", certificate.display(), key.display());
+        let name = |error| failed(&files, error);
         tls = tls.identity_files(certificate, key).map_err(name)?;
     }
     if let Some(name) = &args.server_name {

@@ -55,6 +55,8 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
         "{}",
         broken.stderr
     );
+    let missing = run(&["--ca-file", "missing.pem"]).stderr;
+    assert_eq!(missing.matches("missing.pem").count(), 1, "{missing}");
 }
 
 /// The certificate is replaced before its key. Then the server stops accepting the old certificate, as if it had expired.
