@@ -32,7 +32,9 @@ pub(super) struct KeyQueue {
     waiting: BTreeMap<u64, Id>,
     /// How many times in a row the lock was handed over inside this client.
     pub(super) handovers: u32,
-    /// When this client has had the key for long enough. It is set only if other clients have wanted the key.
+    /// Whether other clients have wanted the key. They may still wait when the subscription has ended.
+    has_rivals: bool,
+    /// When this client has had the key for long enough. It is set only if the client has rivals.
     pub(super) turn_ends: Option<Instant>,
     /// When the head start ends that this client gives the others after its turn.
     pub(super) yields_until: Instant,
@@ -100,6 +102,13 @@ impl KeyQueue {
         self.contention = Contention::MOST;
     }
 
+    /// When the turn or the head start ends. The queue stays until then, because the next request of a loop must find it.
+    pub(super) fn stays_until(&self) -> Instant {
+        self.turn_ends
+            .unwrap_or(Instant::ORIGIN)
+            .max(self.yields_until)
+    }
+
     /// Removes the lock that waits at this place.
     pub(super) fn remove(&mut self, place: u64) {
         self.waiting.remove(&place);
@@ -150,6 +159,7 @@ impl KeyQueues {
                 }),
                 waiting: BTreeMap::new(),
                 handovers: 0,
+                has_rivals: false,
                 turn_ends: None,
                 yields_until: Instant::ORIGIN,
                 contention: Contention::NONE,
@@ -194,10 +204,11 @@ impl KeyQueues {
         id: Id,
         contention: Contention,
     ) {
-        let has_rivals = self.has_rivals(locks, id).unwrap_or(false);
+        let has_waited = self.has_waited(locks, id).unwrap_or(false);
         if let Some(queue) = self.queues.get_mut(id) {
             queue.contention = contention;
-            if has_rivals {
+            queue.has_rivals |= has_waited;
+            if queue.has_rivals {
                 queue.turn_ends.get_or_insert(cx.now + cx.turn());
             }
             self.tidy(locks, cx, id);
@@ -205,7 +216,7 @@ impl KeyQueues {
     }
 
     /// Whether the client has lately waited for the first key of the lock at the front.
-    fn has_rivals(&self, locks: &Table, id: Id) -> Option<bool> {
+    fn has_waited(&self, locks: &Table, id: Id) -> Option<bool> {
         let keys = locks.get(self.get(id)?.front?).keys()?;
         Some(self.get(self.find(keys.first())?)?.is_subscribed)
     }
@@ -224,12 +235,12 @@ impl KeyQueues {
         }
     }
 
-    /// Removes a queue that no lock needs. A queue that gives a head start stays, so that the next request waits for it.
+    /// Removes a queue that no lock needs. A queue with a subscription, a turn or a head start stays for a while.
     pub(super) fn tidy(&mut self, locks: &Table, cx: &Context, id: Id) {
         let Some(queue) = self.queues.get(id) else {
             return;
         };
-        if queue.is_subscribed || cx.now < queue.yields_until {
+        if queue.is_subscribed || cx.now < queue.stays_until() {
             self.keep_subscription(locks, cx, id);
         } else if queue.is_empty() {
             self.by_key.remove(&queue.key);

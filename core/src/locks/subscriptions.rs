@@ -185,13 +185,18 @@ impl KeyQueues {
         }
     }
 
-    /// Keeps a queue with an unused subscription or a head start for a while, because the next lock may soon want the key.
+    /// Keeps a queue with an unused subscription, a turn or a head start for a while, because the next lock may soon want the key.
     pub(super) fn keep_subscription(&mut self, locks: &Table, cx: &Context, id: Id) {
-        if !self.needs_messages(locks, id) && !self.queues.has_timer(id) {
-            let idle_until = cx.now + cx.config.timing.idle_subscription;
-            // a queue stays during its head start, so an earlier timer would only be set again
-            let yields_until = self.get(id).map_or(cx.now, |queue| queue.yields_until);
-            self.queues.set_timer(id, idle_until.max(yields_until));
+        if !self.needs_messages(locks, id)
+            && !self.queues.has_timer(id)
+            && let Some(queue) = self.get(id)
+        {
+            let at = if queue.is_subscribed {
+                cx.now + cx.config.timing.idle_subscription
+            } else {
+                queue.stays_until()
+            };
+            self.queues.set_timer(id, at);
         }
     }
 

@@ -233,6 +233,50 @@ fn a_turn_ends_although_the_subscription_has_ended_before() {
     assert!(asks_by(&mut world, 302));
 }
 
+/// The other clients miss each head start, so this client never has to subscribe again.
+#[test]
+fn a_client_that_keeps_asking_remembers_its_rivals() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 300);
+    world.acquire(Wait::Forever);
+    for turn in [300, 420, 540] {
+        world.no_command();
+        world.now = at(turn + 2);
+        world.set.handle_timeout(world.now);
+        for held in [40, 80, 120] {
+            hold_until(&mut world, turn + held);
+            world.acquire(Wait::Forever);
+        }
+    }
+    world.no_command();
+}
+
+#[test]
+fn a_client_forgets_its_rivals_when_it_stops_asking() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 300);
+    world.run_to(303);
+    assert_eq!(world.set.poll_timeout(), None);
+    for until in [500, 700] {
+        world.acquire(Wait::Forever);
+        hold_until(&mut world, until);
+    }
+}
+
+/// No lock wants these keys between a release and the next request.
+#[test]
+fn short_locks_of_several_keys_add_up_to_a_turn() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 1);
+    world.acquire_all(&["key", "other"], Wait::Forever);
+    for until in [40, 80, 120] {
+        hold_until(&mut world, until);
+        world.acquire_all(&["key", "other"], Wait::Forever);
+    }
+    world.no_command();
+    assert!(asks_by(&mut world, 122));
+}
+
 #[test]
 fn a_head_start_outlasts_a_subscription_that_ends_at_once() {
     let mut config = config(1);
