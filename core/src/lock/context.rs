@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) topology: Topology,
     pub(crate) random: Random,
     pub(crate) releases: Slab<PendingRelease>,
+    /// The release that was started last. It may be complete.
+    last_release: Option<Id>,
     pub(crate) renewals: Renewals,
     /// Nodes that owe many answers; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
@@ -80,6 +82,7 @@ impl Context {
             },
             random: Random::new(config.seed),
             releases: Slab::new(),
+            last_release: None,
             renewals: Renewals::default(),
             busy: NodeSet::EMPTY,
             waiting_rounds: Backlog::default(),
@@ -215,8 +218,15 @@ impl Context {
 impl Context {
     pub(crate) fn start_release(&mut self, release: PendingRelease) {
         let id = self.add_release(release);
+        self.last_release = Some(id);
         self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
+    }
+
+    /// Whether the last release is for these keys, and no node has confirmed it yet.
+    pub(crate) fn is_releasing(&self, keys: &Keys) -> bool {
+        let last = self.last_release.and_then(|id| self.releases.get(id));
+        last.is_some_and(|it| it.released.is_empty() && it.keys == *keys)
     }
 
     /// Deletes the key of an owner that may belong to another client.

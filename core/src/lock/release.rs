@@ -63,7 +63,7 @@ pub(crate) struct PendingRelease {
     reloaded: NodeSet,
     /// Redirects between the nodes of a cluster.
     pub(crate) redirects: Redirects,
-    released: NodeSet,
+    pub(crate) released: NodeSet,
     missing: NodeSet,
     held_by_other: NodeSet,
     /// The votes that make a quorum.

@@ -32,8 +32,8 @@ pub(super) struct KeyQueue {
     waiting: BTreeMap<u64, Id>,
     /// How many times in a row the lock was handed over inside this client.
     pub(super) handovers: u32,
-    /// Whether other clients have wanted the key. They may still wait when the subscription has ended.
-    has_rivals: bool,
+    /// Whether other clients may want the key: this client has waited for it, or leaves them no gap to get it.
+    pub(super) has_rivals: bool,
     /// When this client has had the key for long enough. It is set only if the client has rivals.
     pub(super) turn_ends: Option<Instant>,
     /// When the head start ends that this client gives the others after its turn.

@@ -146,6 +146,9 @@ impl Locks {
         if self.table.entries.len() >= limit || releases >= limit.saturating_add(limits.in_flight) {
             return Err(RequestError::TooManyLocks { limit });
         }
+        if self.cx.is_releasing(&request.keys) {
+            self.assume_rivals(&request.keys);
+        }
         let has_queue = self.queues.by_key.contains_key(request.keys.first());
         let (id, is_alone) = self.table.insert(request, has_queue, &self.cx);
         if is_alone {

@@ -3,12 +3,22 @@
 use super::Locks;
 use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
+use crate::keys::Keys;
 use crate::lock::acquire::{Acquisition, State};
 use crate::lock::release::PendingRelease;
 use crate::time::Instant;
 use crate::util::slab::Id;
 
 impl Locks {
+    /// A new lock asks right behind the release of its keys. No other client can get them in between, so this client would never
+    /// have to wait, and never learn of its rivals.
+    pub(super) fn assume_rivals(&mut self, keys: &Keys) {
+        let queue = self.queues.find_or_add(&mut self.table, &queue_name(keys));
+        if let Some(queue) = self.queues.get_mut(queue) {
+            queue.has_rivals = true;
+        }
+    }
+
     /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same keys. A single try
     /// never waits, and asks the nodes on its own.
     pub(super) fn join_queue(&mut self, id: Id) {

@@ -325,6 +325,26 @@ fn a_client_without_rivals_never_pauses_between_its_requests() {
     }
 }
 
+/// A node executes both commands without a gap, so this client would never notice a waiter.
+#[test]
+fn a_client_that_asks_before_its_release_is_answered_takes_turns() {
+    for keys in [&["key"][..], &["key", "other"]] {
+        let mut world = world(1);
+        world.acquire_all(keys, Wait::Forever);
+        let acquire = world.command(Operation::Acquire);
+        world.answer(0, &acquire, Said::Done);
+        let lock = acquired(world.event()).lock;
+        world.set.cancel(world.now, lock);
+        let release = world.command(Operation::Release);
+        world.acquire_all(keys, Wait::Forever);
+        world.answer(0, &release, Said::Done);
+        hold_until(&mut world, 120);
+        world.acquire_all(keys, Wait::Forever);
+        world.no_command();
+        assert!(asks_by(&mut world, 122));
+    }
+}
+
 /// A holder that has never waited knows of no rivals, and asks again right after its release.
 #[test]
 fn a_waiter_that_always_loses_sometimes_asks_without_a_pause() {
