@@ -220,7 +220,7 @@ pub struct ReleaseReport {
     pub missing: NodeSet,
     /// Our key was deleted.
     pub released: NodeSet,
-    /// There was no answer yet, or an error.
+    /// There was no answer yet, or an error, or too few replicas have the mark of a job.
     pub unknown: NodeSet,
 }
 

@@ -446,14 +446,14 @@ impl PendingRelease {
         };
     }
 
-    /// The answer of each node.
-    const fn report(&self) -> ReleaseReport {
-        let confirmed = self.released.union(self.missing).union(self.held_by_other);
+    /// The answer of each node. The `doubtful` nodes count as unknown, even if they have answered.
+    const fn report(&self, doubtful: NodeSet) -> ReleaseReport {
+        let answered = self.released.union(self.missing).union(self.held_by_other);
         ReleaseReport {
-            held_by_other: self.held_by_other,
-            missing: self.missing,
-            released: self.released,
-            unknown: self.asked.difference(confirmed),
+            held_by_other: self.held_by_other.difference(doubtful),
+            missing: self.missing.difference(doubtful),
+            released: self.released.difference(doubtful),
+            unknown: self.asked.difference(answered).union(doubtful),
         }
     }
 
@@ -465,7 +465,6 @@ impl PendingRelease {
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
-        let report = self.report();
         // these nodes did not have our key, and no earlier release of ours can have deleted it
         let lost_before = self
             .held_by_other
@@ -474,6 +473,12 @@ impl PendingRelease {
         let had_key = self.asked.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let lacks_replicas = self.leaves_mark(now) && self.unreplicated.len() >= self.needed;
+        let doubtful = if lacks_replicas && !had_lost {
+            self.unreplicated
+        } else {
+            NodeSet::EMPTY
+        };
+        let report = self.report(doubtful);
         let is_free = report.unknown.len() < self.needed && !lacks_replicas;
         let is_certain = had_lost || had_key.difference(report.unknown).len() >= self.needed;
         let is_waiting = !self.unconfirmed().is_empty() && now < report_to.report_by;

@@ -565,8 +565,7 @@ fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
         } else {
             world.answer(0, &again, both(held(TTL), Said::DeadlinePassed));
         }
-        let verdict = released(world.event()).verdict;
-        assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict}");
+        assert_unverified(&mut world, &[0]);
     }
 }
 
@@ -584,6 +583,19 @@ fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
     world.run_to(100);
     world.command(Operation::HandOver);
     world.run_to(TTL);
-    let verdict = released(world.event()).verdict;
-    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict}");
+    assert_unverified(&mut world, &[1, 2]);
+}
+
+/// The report must name the nodes that the verdict waits for, because the driver shows their errors.
+#[track_caller]
+fn assert_unverified(world: &mut World, unknown: &[usize]) {
+    let it = released(world.event());
+    assert!(matches!(it.verdict, Verdict::Unverified { .. }), "{it:?}");
+    assert_eq!(it.report.unknown, nodes(unknown));
+    assert!(
+        it.report
+            .confirmed()
+            .intersection(nodes(unknown))
+            .is_empty()
+    );
 }
