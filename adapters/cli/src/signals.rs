@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::net::UnixStream;
 
-use nix::sys::signal::{SIGCHLD, SigSet, SigmaskHow};
+use nix::sys::signal::{SIGCHLD, SigSet, SigmaskHow, Signal as Named};
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
@@ -66,6 +66,28 @@ impl Signals {
     pub(crate) fn take(&mut self) -> impl Iterator<Item = Signal> {
         self.0.pending().filter_map(Signal::from_named_raw)
     }
+}
+
+/// Blocks all signals but the real-time ones while `start` starts a process, which must [`unblock`] them. Otherwise Ctrl-Z could
+/// stop the child before `exec`. The parent would wait for it without stopping, and the shell would wait for the parent.
+pub(crate) fn blocked_during<T>(start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let named: SigSet = Named::iterator().collect();
+    let before = named.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let started = start();
+    before.thread_set_mask()?;
+    started
+}
+
+/// The signals that this thread does not block, without the real-time ones.
+pub(crate) fn unblocked() -> Vec<i32> {
+    let blocked = SigSet::thread_get_mask().unwrap_or_else(|_| SigSet::empty());
+    let unblocked = Named::iterator().filter(|signal| !blocked.contains(*signal));
+    unblocked.map(|signal| signal as i32).collect()
+}
+
+pub(crate) fn unblock(signals: impl IntoIterator<Item = i32>) -> io::Result<()> {
+    let signals = signals.into_iter().flat_map(Named::try_from);
+    Ok(signals.collect::<SigSet>().thread_unblock()?)
 }
 
 /// Whether a signal is ignored, from the mask in /proc/PID/status (see proc(5)). Without that file, no signal counts as

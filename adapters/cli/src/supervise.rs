@@ -19,7 +19,7 @@ use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
 use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper};
 use crate::report::{LostLine, Report, RunEvent};
-use crate::signals::Signals;
+use crate::signals::{Signals, unblocked};
 
 /// How long a signal to several processes may take to reach all of them. After that, the keeper knows whether the command
 /// has got it too.
@@ -98,6 +98,7 @@ impl Supervisor {
         let job = Assignment {
             command: args.command.clone(),
             variables,
+            unblocked: unblocked(),
             background: args.background,
             kill_after,
             deadline: told,

@@ -37,6 +37,8 @@ pub(crate) struct Assignment {
     pub(crate) command: Vec<OsString>,
     /// The changes to its environment. A variable without a value is removed.
     pub(crate) variables: Vec<(String, Option<OsString>)>,
+    /// The keeper starts with blocked signals. It unblocks these, so that the command gets the mask of `quorlock`.
+    pub(crate) unblocked: Vec<i32>,
     /// What to do with processes that the command leaves running.
     pub(crate) background: Background,
     /// The time between `SIGTERM` and `SIGKILL` if `quorlock` or the command was killed.

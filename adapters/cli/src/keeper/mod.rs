@@ -27,7 +27,6 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Stdio;
 
 use link::{helper, line, send_stdin};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
@@ -36,6 +35,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exit::{Exit, Failed};
 use crate::report::{self, Report, RunEvent, Unkillable};
+use crate::signals::blocked_during;
 
 pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
 
@@ -91,7 +91,7 @@ impl Keeper {
         if job.is_none() || job != session {
             command.process_group(0);
         }
-        let process = command.stdin(Stdio::from(OwnedFd::from(its))).spawn()?;
+        let process = blocked_during(|| command.stdin(OwnedFd::from(its)).spawn())?;
         ours.set_nonblocking(true)?;
         let (news, orders) = tokio::net::UnixStream::from_std(ours)?.into_split();
         Ok(Self {

@@ -18,7 +18,7 @@ use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::{LeftRunning, Unkillable};
-use crate::signals::Signals;
+use crate::signals::{Signals, unblock};
 
 /// Processes that end this soon after the command are not reported.
 const SOON: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// # Errors
 /// A system call has failed. The command was not started.
 pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
-    // from now on, a signal to the command or to the whole service does not end the keeper
+    // a signal to the command or to the whole service must not end the keeper
     let mut signals = Signals::start()?;
     #[cfg(target_os = "linux")]
     {
@@ -56,6 +56,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
+    unblock(job.unblocked.iter().copied())?;
     // The command does not get the signals that have come until now. `quorlock` passes them on. The keeper clears them before
     // it starts the command. Otherwise the command could get a signal twice.
     signals.take().for_each(drop);
@@ -190,11 +191,7 @@ impl Supervision {
                 }
                 // Ctrl-Z stops the witness too
                 Ok(Some((_, status))) if status.stopped() || status.continued() => {}
-                Ok(Some((pid, status))) if self.witness.as_ref().map(Witness::pid) == Some(pid) => {
-                    // a signal to the whole job has killed the witness before it could catch signals
-                    let killed_by = status.terminating_signal();
-                    self.got
-                        .extend(killed_by.map(|signal| (signal, Moment::now())));
+                Ok(Some((pid, _))) if self.witness.as_ref().map(Witness::pid) == Some(pid) => {
                     let unanswered = self.witness.take().map(Witness::into_unanswered);
                     for signal in unanswered.into_iter().flatten() {
                         // the command may get the signal twice, but never misses it

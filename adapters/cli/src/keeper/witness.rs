@@ -15,7 +15,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::link::helper;
-use crate::signals::Signals;
+use crate::signals::{Signals, unblock};
 
 /// The first argument of a witness.
 pub(super) const ARGUMENT: &str = "__witness";
@@ -73,7 +73,7 @@ impl Witness {
         let _ = u8::try_from(signal.as_raw()).map(|number| (&self.questions).write(&[number]));
     }
 
-    /// Forgets all signals so far. Fails if a signal has killed the witness before it could catch signals.
+    /// Forgets all signals so far. Fails if the witness was killed.
     pub(super) fn forget(&mut self) -> io::Result<()> {
         self.questions.set_nonblocking(false)?;
         self.questions.set_read_timeout(Some(PATIENCE))?;
@@ -111,6 +111,8 @@ impl Witness {
 /// Runs the witness: answers questions until the keeper ends.
 pub(super) fn run() -> io::Result<()> {
     let mut signals = Signals::start()?;
+    // the witness has the mask of a keeper that has just started
+    unblock(1..32)?;
     let mut got = BTreeSet::new();
     let mut answers = io::stdout();
     for question in io::stdin().lock().bytes() {

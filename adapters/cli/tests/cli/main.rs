@@ -27,6 +27,7 @@ mod sentinel;
 mod services;
 mod several;
 mod shards;
+mod starting;
 mod status;
 mod support;
 mod terminal;

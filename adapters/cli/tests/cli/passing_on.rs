@@ -6,7 +6,6 @@ use std::ffi::OsString;
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::process::Command;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
@@ -17,7 +16,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::support::{
-    Marks, Running, assert_empty, outcome, quorlock, run_on, run_script, through, wait_until,
+    Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, through,
+    wait_until,
 };
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
@@ -138,12 +138,7 @@ const SIGNAL_AT_SIGACTION: &str = r#"
 fn a_signal_is_not_lost_while_its_handler_is_installed() {
     let _turn = turn::take();
     let marks = Marks::new();
-    let (source, library) = (marks.path("signal.c"), marks.path("signal.so"));
-    std::fs::write(&source, SIGNAL_AT_SIGACTION).unwrap();
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-o"]);
-    compiler.args([&library, &source]).arg("-ldl");
-    assert!(compiler.status().unwrap().success());
+    let library = preload(&marks, SIGNAL_AT_SIGACTION);
     let mut command = run_on(&[], &["--embedded", "1", "key", "true"]);
     command.env("LD_PRELOAD", library);
     let outcome = outcome(command);
@@ -191,6 +186,7 @@ fn a_signal_right_after_the_start_is_passed_on_at_once() {
     let start = json!({"Start": {
         "command": [OsString::from("sleep"), OsString::from("10")],
         "variables": [],
+        "unblocked": [],
         "background": "Wait",
         "kill_after": never,
         "deadline": {"terminate": never, "kill": never},

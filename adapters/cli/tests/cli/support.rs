@@ -214,6 +214,17 @@ impl Marks {
     }
 }
 
+/// Compiles C code to a library for `LD_PRELOAD`.
+pub(crate) fn preload(marks: &Marks, code: &str) -> PathBuf {
+    let (source, library) = (marks.path("preload.c"), marks.path("preload.so"));
+    fs::write(&source, code).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]);
+    compiler.args([&library, &source]).arg("-ldl");
+    assert!(compiler.status().unwrap().success());
+    library
+}
+
 /// Whether a process is alive. A zombie is not.
 pub(crate) fn lives(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));

@@ -1,0 +1,85 @@
+//! Signals and pauses at the moment when `quorlock` or the keeper starts a process.
+
+use std::process::Command;
+
+use quorlock_tests::servers::Fleet;
+use quorlock_tests::turn;
+
+use super::support::{Marks, outcome, preload, run_on};
+use super::terminal::Shell;
+
+/// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
+/// They must call `SPAWN`.
+fn disturbed(fleet: &Fleet, marks: &Marks, parent: &str, instead: &str, words: &[&str]) -> Command {
+    let source = format!(
+        r#"
+        #define _GNU_SOURCE
+        #include <dlfcn.h>
+        #include <errno.h>
+        #include <signal.h>
+        #include <string.h>
+        #include <unistd.h>
+        #define SPAWN result = real(pid, file, actions, attributes, words, variables)
+
+        int posix_spawnp(void *pid, void *file, void *actions, void *attributes, char **words, void *variables) {{
+            __typeof__(posix_spawnp) *real = dlsym(RTLD_NEXT, "posix_spawnp");
+            int result;
+            if (strcmp(program_invocation_short_name, "{parent}") || !strcmp(words[0], "lock-witness")) {{
+                SPAWN;
+            }} else {{
+                {instead}
+            }}
+            return result;
+        }}"#
+    );
+    let mut command = run_on(&fleet.urls(), words);
+    command.env("LD_PRELOAD", preload(marks, &source));
+    command.current_dir(marks.directory());
+    command
+}
+
+/// `posix_spawn` waits for the child as `vfork` does, and a process can't stop during that wait.
+#[test]
+fn ctrl_z_at_the_start_of_the_keeper_suspends_the_job() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let instead = "if (!vfork()) { kill(0, SIGTSTP); _exit(0); } SPAWN;";
+    let words = ["key", "sh", "-c", "exit 7"];
+    let quorlock = disturbed(&fleet, shell.marks(), "quorlock", instead, &words);
+    shell.write_script(&quorlock);
+    shell.press("sh start\nfg; echo $? > part; mv part status\n");
+    assert_eq!(shell.marks().wait_for("status"), "7\n");
+}
+
+/// As systemd does when it stops a service.
+#[test]
+fn a_signal_to_a_keeper_that_has_just_started_does_not_kill_it() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "SPAWN; kill(*(pid_t *)pid, SIGTERM);";
+    let words = ["key", "sh", "-c", "exit 7"];
+    let outcome = outcome(disturbed(&fleet, &marks, "quorlock", instead, &words));
+    assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
+}
+
+#[test]
+fn the_command_has_the_signal_mask_of_quorlock() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = "#include <signal.h>
+        #include <stdlib.h>
+        __attribute__((constructor)) static void block(void) {
+            sigset_t set;
+            sigemptyset(&set);
+            sigaddset(&set, SIGUSR1);
+            sigaddset(&set, SIGTSTP);
+            sigaddset(&set, 40);
+            sigprocmask(SIG_SETMASK, &set, 0);
+            unsetenv(\"LD_PRELOAD\");
+        }";
+    let words = ["key", "grep", "SigBlk", "/proc/self/status"];
+    let mut command = run_on(&fleet.urls(), &words);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    assert_eq!(outcome(command).stdout, "SigBlk:\t0000008000080200\n");
+}
