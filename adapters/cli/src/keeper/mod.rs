@@ -19,12 +19,13 @@
 
 mod link;
 mod process;
+mod starter;
 mod tree;
 mod witness;
 
 use core::time::Duration;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 
@@ -42,13 +43,15 @@ pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";
 
-/// Runs the keeper or the witness, if this process is one of them.
+/// Runs the keeper, the starter or the witness, if this process is one of them.
 pub(crate) fn run_helper() -> Option<Exit> {
     let mut arguments = std::env::args_os().skip(1);
     let helper = arguments.next()?;
     let ended = if helper == KEEPER {
         let job = arguments.next().and_then(|job| job.to_str()?.parse().ok());
         process::run(job.and_then(Pid::from_raw))
+    } else if helper == starter::ARGUMENT {
+        starter::run(&arguments.collect::<Vec<_>>())
     } else if helper == witness::ARGUMENT {
         witness::run()
     } else {
@@ -78,7 +81,7 @@ impl Keeper {
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let (ours, its) = UnixStream::pair()?;
-        send_stdin(&ours)?;
+        send_stdin(&ours, io::stdin().as_fd())?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
         let [job, session] = tree::own_group_and_session();
         let job = job.filter(|_| in_terminal);

@@ -7,12 +7,12 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 
-use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
 };
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
+use super::starter;
 use super::tree::{CommandState, ProcessTree, descendants};
 use super::witness::Witness;
 use crate::args::Background;
@@ -57,24 +57,21 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         return Ok(());
     };
     unblock(job.unblocked.iter().copied())?;
-    // The command does not get the signals that have come until now. `quorlock` passes them on. The keeper clears them before
-    // it starts the command. Otherwise the command could get a signal twice.
+    let tree = match ProcessTree::start(&job, terminal_job) {
+        Ok(tree) => tree,
+        Err(error) => {
+            let news = FromKeeper::NotStarted(starter::number(&error));
+            return orders.get_mut().write_all(&line(&news)?);
+        }
+    };
+    // The starter may have missed the signals that have come until now, so the keeper must pass them on. It clears them before
+    // the command runs. Otherwise the command could get a signal twice.
     signals.take().for_each(drop);
     if witness.as_mut().is_some_and(|it| it.forget().is_err()) {
         witness.take().iter().for_each(Witness::dismiss);
     }
-    let tree = match ProcessTree::start(&job, &stdin, terminal_job) {
-        Ok(tree) => tree,
-        Err(error) => {
-            let number = error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error());
-            return orders
-                .get_mut()
-                .write_all(&line(&FromKeeper::NotStarted(number))?);
-        }
-    };
     // A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
     let _ = setpriority_process(None, -10);
-    drop(stdin);
     orders.get_ref().set_nonblocking(true)?;
     // closes our copies of the command's output, because a reader waits for all writers to close it
     if let Ok(nothing) = OpenOptions::new().write(true).open("/dev/null") {
@@ -97,6 +94,14 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         told_unkillable: false,
         pause: FIRST_PAUSE,
     };
+    // orders may have come together with the first one; they are in the buffer, so the socket does not show them
+    keeper.follow_orders();
+    // the deadline may be over already, for example after Ctrl-Z
+    keeper.keep_deadline(Moment::now());
+    if keeper.ending.is_none() {
+        keeper.tree.go(&stdin);
+    }
+    drop(stdin);
     keeper.watch(&alarm)
 }
 
@@ -138,8 +143,6 @@ struct Supervision {
 impl Supervision {
     /// Watches until all processes have ended, or may go on without the lock.
     fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
-        // orders may have come together with the first one; they are in the buffer, so the socket does not show them
-        self.follow_orders();
         while self.look_at_children() {
             let next = self.keep_deadline(Moment::now());
             let witness = self.witness.as_ref().map(|witness| witness.inbox().as_fd());
@@ -165,11 +168,13 @@ impl Supervision {
             CommandState::Ended(status) => status.as_raw(),
             CommandState::Running | CommandState::Stopped => 0,
         };
-        self.tell(&FromKeeper::Ended(JobEnded {
+        let ended = FromKeeper::Ended(JobEnded {
             status,
             ending: self.ending,
             at: Moment::now(),
-        }));
+        });
+        let error = self.tree.start_error();
+        self.tell(&error.map_or(ended, FromKeeper::NotStarted));
         Ok(())
     }
 

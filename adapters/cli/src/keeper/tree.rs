@@ -1,15 +1,12 @@
 //! The processes of the command: finds, signals and kills them.
 
 use std::collections::{BTreeSet, HashMap};
-use std::env;
-use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
+use std::io::{self, Read};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::Command;
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -17,7 +14,8 @@ use rustix::process::{
     kill_process_group,
 };
 
-use super::link::Assignment;
+use super::link::{Assignment, helper, send_stdin};
+use super::starter;
 
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
 const ADOPTS: bool = cfg!(target_os = "linux");
@@ -30,6 +28,7 @@ pub(super) struct ProcessTree {
     /// The process group of the terminal's job, which also contains other processes. `None` without a terminal: then the
     /// command has its own group.
     pub(super) terminal_job: Option<Pid>,
+    starter: UnixStream,
 }
 
 /// The state of the command itself, without its descendants.
@@ -42,46 +41,43 @@ pub(super) enum CommandState {
 }
 
 impl ProcessTree {
-    /// Starts the command.
+    /// Starts the [`starter`] of the command, which waits for [`go`](Self::go).
     ///
     /// In a terminal, the command joins the shell's job. Only there can it read from the terminal and get Ctrl-C and Ctrl-Z.
     ///
     /// # Errors
-    /// The program does not exist, or can't run.
-    pub(super) fn start(
-        job: &Assignment,
-        stdin: &OwnedFd,
-        terminal_job: Option<Pid>,
-    ) -> io::Result<Self> {
-        let start = |words: &[&OsStr]| {
-            let (program, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
-            let mut command = Command::new(program);
-            command.args(arguments).stdin(stdin.try_clone()?);
-            for (name, value) in &job.variables {
-                match value {
-                    Some(value) => command.env(name, value),
-                    None => command.env_remove(name),
-                };
-            }
-            command.process_group(terminal_job.map_or(0, Pid::as_raw_pid));
-            command.spawn()
-        };
-        let words: Vec<&OsStr> = job.command.iter().map(OsString::as_os_str).collect();
-        let started = start(&words).or_else(|error| {
-            if error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error()) {
-                // a script without `#!`, which shells run with /bin/sh
-                let (name, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
-                let script = find(name);
-                start(&[&[OsStr::new("/bin/sh"), script.as_os_str()], arguments].concat())
-            } else {
-                Err(error)
-            }
-        });
+    /// The system has no process or file descriptor left.
+    pub(super) fn start(job: &Assignment, terminal_job: Option<Pid>) -> io::Result<Self> {
+        let (starter, its) = UnixStream::pair()?;
+        let mut command = helper(starter::ARGUMENT, "lock-starter")?;
+        command.args(&job.command).stdin(OwnedFd::from(its));
+        for (name, value) in &job.variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command.process_group(terminal_job.map_or(0, Pid::as_raw_pid));
         Ok(Self {
-            command: Pid::from_child(&started?),
+            command: Pid::from_child(&command.spawn()?),
             state: CommandState::Running,
             terminal_job,
+            starter,
         })
+    }
+
+    /// Lets the starter become the command.
+    pub(super) fn go(&self, stdin: &OwnedFd) {
+        // if this fails, a signal has ended the starter, or the end of its input does
+        let _ = send_stdin(&self.starter, stdin.as_fd());
+        let _ = self.starter.shutdown(Shutdown::Write);
+    }
+
+    /// The system error that has kept the command from starting. Call this only after the command has ended.
+    pub(super) fn start_error(&mut self) -> Option<i32> {
+        let mut number = [0; 4];
+        self.starter.read_exact(&mut number).ok()?;
+        Some(i32::from_ne_bytes(number))
     }
 
     /// After the command has ended, its process id may belong to another process.
@@ -132,20 +128,6 @@ impl ProcessTree {
         }
         kill_descendants(self.terminal_job)
     }
-}
-
-/// The path of a program, which is in `PATH` unless its name has a slash.
-fn find(program: &OsStr) -> PathBuf {
-    let path = env::var_os("PATH").filter(|_| !program.as_encoded_bytes().contains(&b'/'));
-    let found = path.and_then(|path| {
-        let mut places = env::split_paths(&path).map(|directory| directory.join(program));
-        places.find(|place| {
-            // as `execvp` does
-            let found = fs::metadata(place);
-            found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
-        })
-    });
-    found.unwrap_or_else(|| program.into())
 }
 
 /// Kills the descendants of this process. The group `shared` also contains other processes, so it is not killed as a whole.
@@ -251,7 +233,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
     use std::io::{BufRead, BufReader};
-    use std::process::Stdio;
+    use std::process::{Command, Stdio};
 
     use rustix::process::getpriority_process;
 

@@ -83,3 +83,40 @@ fn the_command_has_the_signal_mask_of_quorlock() {
     command.env("LD_PRELOAD", preload(&marks, source));
     assert_eq!(outcome(command).stdout, "SigBlk:\t0000008000080200\n");
 }
+
+#[test]
+fn ctrl_c_just_before_the_start_of_the_command_is_not_lost() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let instead = "kill(-getpgid(getppid()), SIGINT); SPAWN;";
+    let words = ["key", "sleep", "3"];
+    let quorlock = disturbed(&fleet, shell.marks(), "lock-keeper", instead, &words);
+    shell.write_script(&quorlock);
+    shell.press("sh start\necho $? > part; mv part status\n");
+    assert_eq!(shell.marks().wait_for("status"), "130\n");
+}
+
+#[test]
+fn a_signal_to_all_processes_just_before_the_start_of_the_command_is_not_lost() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "kill(getpid(), SIGTERM); kill(getppid(), SIGTERM); SPAWN;";
+    let words = ["key", "sleep", "3"];
+    let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+}
+
+/// Ctrl-Z stops `quorlock` and the new child before its `exec`, and the keeper waits for that child. After `fg`, the child
+/// runs before the keeper does.
+#[test]
+fn the_command_does_not_start_after_the_lease() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead =
+        "kill(getppid(), SIGSTOP); sleep(1); SPAWN; usleep(300000); kill(getppid(), SIGCONT);";
+    let words = ["--ttl", "1s", "key", "touch", "ran"];
+    let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+}
