@@ -122,6 +122,7 @@ impl Supervisor {
                         let exit = Exit::of_exec_error(&error);
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
+                    Some(FromKeeper::Ready) => self.keeper.tell(&ToKeeper::Go).await,
                     Some(FromKeeper::Unkillable(left)) => report.say(&RunEvent::Unkillable(left)),
                     None => {
                         self.keeper.kill_what_it_left(report).await;

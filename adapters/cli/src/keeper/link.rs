@@ -25,9 +25,11 @@ use crate::report::{LeftRunning, Unkillable};
 pub(crate) enum ToKeeper {
     /// The new deadline, after the lease was renewed or lost.
     Deadline(Deadline),
+    /// The answer to [`FromKeeper::Ready`]: let the command run.
+    Go,
     /// `quorlock` has received this signal.
     Signal(i32),
-    /// Start the command, because the lock is held. This is always the first order.
+    /// Prepare the command, because the lock is held. This is always the first order.
     Start(Assignment),
 }
 
@@ -55,6 +57,8 @@ pub(crate) enum FromKeeper {
     LeftRunning(LeftRunning),
     /// The command can't be started, because of this system error. Always the last message.
     NotStarted(i32),
+    /// The starter of the command waits for [`ToKeeper::Go`]. If it has missed a Ctrl-Z, that answer comes only after `fg`.
+    Ready,
     /// This process belongs to another user and can't be killed.
     Unkillable(Unkillable),
 }

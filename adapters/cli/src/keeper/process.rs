@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::process::{
@@ -82,6 +82,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         deadline: job.deadline,
         job,
         tree,
+        stdin: Some(stdin),
         announce: None,
         quorlock: getppid(),
         orders,
@@ -96,12 +97,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     };
     // orders may have come together with the first one; they are in the buffer, so the socket does not show them
     keeper.follow_orders();
-    // the deadline may be over already, for example after Ctrl-Z
-    keeper.keep_deadline(Moment::now());
-    if keeper.ending.is_none() {
-        keeper.tree.go(&stdin);
-    }
-    drop(stdin);
+    keeper.tell(&FromKeeper::Ready);
     keeper.watch(&alarm)
 }
 
@@ -116,6 +112,8 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
 struct Supervision {
     job: Assignment,
     tree: ProcessTree,
+    /// The standard input of the command, until the command runs.
+    stdin: Option<OwnedFd>,
     /// When to report that the command has left processes running.
     announce: Option<Moment>,
 
@@ -335,6 +333,13 @@ impl Supervision {
                 Ok(ToKeeper::Deadline(deadline)) => {
                     self.deadline = deadline;
                     self.counted = false;
+                }
+                Ok(ToKeeper::Go) => {
+                    // the deadline may be over already, for example after Ctrl-Z
+                    self.keep_deadline(Moment::now());
+                    if let Some(stdin) = self.stdin.take().filter(|_| self.ending.is_none()) {
+                        self.tree.go(&stdin);
+                    }
                 }
                 Ok(ToKeeper::Signal(signal)) => {
                     if let Some(signal) = Signal::from_named_raw(signal) {

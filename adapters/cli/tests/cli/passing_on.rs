@@ -196,7 +196,8 @@ fn a_signal_right_after_the_start_is_passed_on_at_once() {
     let mut keeper = quorlock();
     keeper.arg("__keeper").stdin(OwnedFd::from(its));
     assert_eq!(outcome(keeper).code(), 0);
-    let news: serde_json::Value = serde_json::from_reader(ours).unwrap();
+    let news = io::read_to_string(ours).unwrap();
+    let news: serde_json::Value = serde_json::from_str(news.lines().last().unwrap()).unwrap();
     assert_eq!(news["Ended"]["status"], Signal::TERM.as_raw(), "{news}");
 }
 

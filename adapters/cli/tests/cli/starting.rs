@@ -120,3 +120,16 @@ fn the_command_does_not_start_after_the_lease() {
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
 }
+
+#[test]
+fn the_command_does_not_start_while_the_job_is_suspended() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let instead = "kill(-getpgid(getppid()), SIGTSTP); usleep(50000); SPAWN;";
+    let words = ["key", "sh", "-c", "echo command >> order"];
+    let quorlock = disturbed(&fleet, shell.marks(), "lock-keeper", instead, &words);
+    shell.write_script(&quorlock);
+    shell.press("sh start\nsleep 1; echo fg >> order; fg; mv order done\n");
+    assert_eq!(shell.marks().wait_for("done"), "fg\ncommand\n");
+}
