@@ -11,11 +11,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use futures_util::FutureExt;
+
 use super::*;
 use crate::mutex::locked;
 use crate::runtime::{Task, Timer};
+use crate::sentinels::{NewestPrimary, Sentinels};
 
-/// A runtime for the address `..0`, which is silent, `..1`, which refuses connections, and `..2`, which answers.
+/// A runtime for four ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
+/// connection is reported.
 #[derive(Debug)]
 struct Host {
     addresses: Vec<SocketAddr>,
@@ -30,11 +34,11 @@ struct Connection;
 
 impl Stream for Connection {
     fn poll_read(&mut self, _: &mut Context<'_>, _: &mut [u8]) -> Poll<io::Result<usize>> {
-        Poll::Pending
+        Poll::Ready(Ok(0))
     }
 
     fn poll_write(&mut self, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
-        Poll::Pending
+        Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()))
     }
 }
 
@@ -75,6 +79,7 @@ impl Runtime for Host {
         match address.port() {
             0 => future::pending().await,
             1 => Err(io::ErrorKind::ConnectionRefused.into()),
+            3 => Err(io::ErrorKind::ConnectionReset.into()),
             _ => Ok(Box::new(Connection)),
         }
     }
@@ -101,8 +106,8 @@ impl Runtime for Host {
 /// Addresses, with the milliseconds until each was tried.
 type Tried = Vec<(String, u128)>;
 
-/// Connects to a host with these addresses. Returns the result, and when each address was tried.
-fn dial(addresses: &[&str]) -> (Option<Result<(), String>>, Tried) {
+/// A host with these addresses, and its name.
+fn host(addresses: &[&str]) -> (Host, Address) {
     let host = Host {
         addresses: addresses.iter().map(|at| at.parse().unwrap()).collect(),
         started: Instant::now(),
@@ -114,6 +119,12 @@ fn dial(addresses: &[&str]) -> (Option<Result<(), String>>, Tried) {
         port: 1,
         tls: None,
     };
+    (host, address)
+}
+
+/// Connects to a host with these addresses. Returns the result, and when each address was tried.
+fn dial(addresses: &[&str]) -> (Option<Result<(), String>>, Tried) {
+    let (host, address) = host(addresses);
     let mut connecting = Box::pin(connect(&host, &address));
     let mut cx = Context::from_waker(Waker::noop());
     let polled = (0..100).find_map(|_| match connecting.as_mut().poll(&mut cx) {
@@ -169,4 +180,26 @@ fn as_long_as_one_is_silent_there_is_hope() {
     let (done, at) = dial(&["10.0.0.1:0", "10.0.0.2:1"]);
     assert_eq!(done, None);
     assert_eq!(at.len(), 2);
+}
+
+/// On a busy machine, the connect or the first write notices it, and not the read.
+#[test]
+fn a_sentinel_that_hangs_up_early_is_reported_like_one_that_hangs_up_later() {
+    for (at, has_hung_up) in [
+        ("1.0.0.0:1", false),
+        ("1.0.0.0:2", true),
+        ("1.0.0.0:3", true),
+    ] {
+        let (host, address) = host(&[at]);
+        let sentinels = Arc::new(Sentinels {
+            name: "orders".to_owned(),
+            sentinels: vec![address],
+            credentials: None,
+            tls: None,
+        });
+        let (runtime, newest): (Arc<dyn Runtime>, _) = (Arc::new(host), NewestPrimary::default());
+        let found = sentinels.find(&runtime, &newest).now_or_never().unwrap();
+        let error = found.err().unwrap().to_string();
+        assert_eq!(error.contains("it hung up"), has_hung_up, "{error}");
+    }
 }

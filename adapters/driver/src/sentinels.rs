@@ -311,14 +311,20 @@ impl SentinelListener {
     }
 
     async fn ask(&mut self) -> io::Result<NamedPrimary> {
-        let mut stream = connect(&*self.runtime, &self.address).await?;
         let mut sentinel = Sentinel::new(self.sentinels.name.as_str());
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
+        let mut stream = match connect(&*self.runtime, &self.address).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                return Err(self.explain(&sentinel, error));
+            }
+            connected => connected?,
+        };
         let mut output = BytesMut::new();
         sentinel.encode(&mut output);
-        write_all(&mut *stream, &output).await?;
+        // if the sentinel has hung up, the read fails too, and it may find the reason first
+        let _ = write_all(&mut *stream, &output).await;
         let mut connection = SentinelConnection {
             stream,
             sentinel,
