@@ -27,7 +27,7 @@ pub(super) const ARGUMENT: &str = "__starter";
 pub(super) fn run(words: &[OsString]) -> io::Result<()> {
     let mut keeper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let Err(error) = exec(&keeper, words);
-    // if the keeper has died, nobody needs the error
+    // this fails only if the keeper has died
     let _ = keeper.write_all(&number(&error).to_ne_bytes());
     Ok(())
 }
