@@ -28,6 +28,8 @@ const SPREAD: Duration = Duration::from_millis(5);
 const KEEPER_DIED: &str =
     "the command was killed, because the process that watches it (lock-keeper) was killed";
 
+const LOST_BEFORE_START: &str = "the lock was lost before the command could be started";
+
 /// Signals that do not end the wait for the lock.
 const HARMLESS: [Signal; 3] = [Signal::CONT, Signal::URG, Signal::WINCH];
 
@@ -80,7 +82,7 @@ impl Supervisor {
     /// Runs the command, and waits until all its processes have ended.
     ///
     /// # Errors
-    /// The lock has expired already, the command can't be started, or the keeper was killed.
+    /// The lock is lost before the command starts, the command can't be started, or the keeper was killed.
     pub(crate) async fn run(
         &mut self,
         args: &RunArgs,
@@ -91,8 +93,7 @@ impl Supervisor {
         let (ttl, kill_after) = (args.ttl(), args.kill_after);
         let rule = DeadlineRule { ttl, kill_after };
         let Some(mut told) = deadline(guard, rule) else {
-            let error = "the lock was lost: it expired before the command could be started";
-            return Err(Failed::new(Exit::LOST, error));
+            return Err(Failed::new(Exit::LOST, LOST_BEFORE_START));
         };
         let program = args.command.first().cloned().unwrap_or_default();
         let job = Assignment {
@@ -111,10 +112,12 @@ impl Supervisor {
                 biased;
                 news = self.keeper.news() => match news {
                     Some(FromKeeper::Ended(ended)) => {
-                        return Ok(Ended {
-                            status: ExitStatus::from_raw(ended.status),
-                            lost: lost_while(ended, guard, lost),
-                        });
+                        let lost = lost_while(ended, guard, lost);
+                        if lost.is_some() && !ended.was_started {
+                            return Err(Failed::new(Exit::LOST, LOST_BEFORE_START));
+                        }
+                        let status = ExitStatus::from_raw(ended.status);
+                        return Ok(Ended { status, lost });
                     }
                     Some(FromKeeper::LeftRunning(left)) => report.say(&RunEvent::LeftRunning(left)),
                     Some(FromKeeper::NotStarted(number)) => {

@@ -67,6 +67,8 @@ pub(crate) enum FromKeeper {
 pub(crate) struct JobEnded {
     /// The status of the command, as `wait` returns it.
     pub(crate) status: i32,
+    /// False if the starter has ended before the keeper let it run the command.
+    pub(crate) was_started: bool,
     /// Why the keeper has ended the processes, if it has.
     pub(crate) ending: Option<Ending>,
     /// When the last process had ended.

@@ -168,6 +168,7 @@ impl Supervision {
         };
         let ended = FromKeeper::Ended(JobEnded {
             status,
+            was_started: self.stdin.is_none(),
             ending: self.ending,
             at: Moment::now(),
         });
@@ -337,7 +338,7 @@ impl Supervision {
                 Ok(ToKeeper::Go) => {
                     // the deadline may be over already, for example after Ctrl-Z
                     self.keep_deadline(Moment::now());
-                    if let Some(stdin) = self.stdin.take().filter(|_| self.ending.is_none()) {
+                    if let Some(stdin) = self.stdin.take_if(|_| self.ending.is_none()) {
                         self.tree.go(&stdin);
                     }
                 }

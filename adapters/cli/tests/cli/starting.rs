@@ -119,6 +119,9 @@ fn the_command_does_not_start_after_the_lease() {
     let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+    let text = "the lock was lost before the command could be started";
+    assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
+    assert!(!outcome.stderr.contains("was dead"), "{}", outcome.stderr);
 }
 
 #[test]
