@@ -197,74 +197,97 @@ pub(crate) const BULK_IN_SEGMENTS: &str = "bulk in 1,448-byte reads";
 /// All streams have almost the same number of bytes, are cut at the same places, and use a buffer for the largest reply. So
 /// branches and memory accesses are the same, and only the length of the replies differs.
 pub(crate) fn large_reads() -> Timings {
-    let mut timings = Timings::new();
     let element = format!("$64\r\n{}\r\n", "x".repeat(64));
-    for array in &ARRAYS {
-        let reply = format!("*{}\r\n{}", array.length, element.repeat(array.length));
-        let replies = 65_536 / array.length;
-        let stream = reply.repeat(replies).into_bytes();
-        let pieces: Vec<_> = stream.chunks(SEGMENT).collect();
-        let room = stream.len() + READ;
-        timings.extend(time(array, IN_SEGMENTS, &pieces, replies, room));
-    }
-    for line in &LINES {
-        let reply = format!("+{}\r\n", "x".repeat(line.length));
+    let arrays = ARRAYS.each_ref().map(|size| {
+        let reply = format!("*{}\r\n{}", size.length, element.repeat(size.length));
+        Column::new(size, &reply, 65_536 / size.length)
+    });
+    let lines = LINES.each_ref().map(|size| {
+        let reply = format!("+{}\r\n", "x".repeat(size.length));
         // 60 kB is not a multiple of 16 kB, but this length is
-        let replies = 240_000 / line.length;
-        let stream = reply.repeat(replies).into_bytes();
-        let pieces = Delivery::Chunks.pieces(&stream);
-        let room = 60_000 + READ;
-        timings.extend(time(line, IN_CHUNKS, &pieces, replies, room));
-    }
-    for bulk in &BULKS {
-        let reply = format!("${}\r\n{}\r\n", bulk.length, "x".repeat(bulk.length)).into_bytes();
-        let pieces: Vec<_> = reply.chunks(SEGMENT).collect();
-        timings.extend(time(bulk, BULK_IN_SEGMENTS, &pieces, 1, ROOM));
-        timings.extend(time_in_place(bulk, &reply));
+        Column::new(size, &reply, 240_000 / size.length)
+    });
+    let bulks = BULKS.each_ref().map(|size| {
+        let reply = format!("${}\r\n{}\r\n", size.length, "x".repeat(size.length));
+        Column::new(size, &reply, 1)
+    });
+    let longest = arrays.iter().map(|it| it.stream.len()).max();
+    let room = longest.expect("a column") + READ;
+    let mut timings = time(&arrays, IN_SEGMENTS, segments, room);
+    timings.extend(time(&lines, IN_CHUNKS, chunks, 60_000 + READ));
+    timings.extend(time(&bulks, BULK_IN_SEGMENTS, segments, ROOM));
+    for bulk in &bulks {
+        timings.extend(time_in_place(bulk.size, &bulk.stream));
     }
     timings
 }
 
-/// Measures all readers with this many replies, and with this much room in the buffer.
-fn time(
-    size: &Size,
-    delivery: &'static str,
-    stream: &[&[u8]],
+/// A stream of equal replies.
+struct Column {
+    size: &'static Size,
+    stream: Vec<u8>,
     replies: usize,
+}
+
+impl Column {
+    fn new(size: &'static Size, reply: &str, replies: usize) -> Self {
+        Self {
+            size,
+            stream: reply.repeat(replies).into_bytes(),
+            replies,
+        }
+    }
+}
+
+fn segments(stream: &[u8]) -> Vec<&[u8]> {
+    stream.chunks(SEGMENT).collect()
+}
+
+fn chunks(stream: &[u8]) -> Vec<&[u8]> {
+    Delivery::Chunks.pieces(stream)
+}
+
+/// Measures all readers with this much room in the buffer. The report compares columns, so they take turns as the readers do.
+fn time(
+    columns: &[Column],
+    delivery: &'static str,
+    cut: fn(&[u8]) -> Vec<&[u8]>,
     room: usize,
 ) -> Timings {
-    eprintln!("{} {delivery}", size.name);
-    let pieces = &stream.repeat(REPEATS);
-    let units = pieces.iter().map(|piece| piece.len()).sum();
-    let replies = replies * REPEATS;
+    eprintln!("{delivery}");
+    let pieces = columns.iter().map(|it| cut(&it.stream).repeat(REPEATS));
+    let pieces: Vec<_> = pieces.collect();
     let (mut tasks, mut slow) = (Vec::new(), Vec::new());
-    for reader in READERS {
-        // any RESP2 stream that all readers can read
-        let way = reader.way(Stream::OkOnly, Delivery::Reads);
-        let Some(Way::Pieces(read)) = way.filter(|_| takes(&reader, size)) else {
-            continue;
-        };
-        let tasks = if reader.rescans {
-            &mut slow
-        } else {
-            &mut tasks
-        };
+    for (column, pieces) in columns.iter().zip(&pieces) {
+        let (units, replies) = (column.stream.len() * REPEATS, column.replies * REPEATS);
+        for reader in READERS {
+            // any RESP2 stream that all readers can read
+            let way = reader.way(Stream::OkOnly, Delivery::Reads);
+            let Some(Way::Pieces(read)) = way.filter(|_| takes(&reader, column.size)) else {
+                continue;
+            };
+            let tasks = if reader.rescans {
+                &mut slow
+            } else {
+                &mut tasks
+            };
+            tasks.push(Task {
+                key: [reader.name, column.size.name, delivery],
+                units,
+                round: Box::new(move || {
+                    assert_eq!(read(pieces, room) as usize, replies, "{}", reader.name);
+                }),
+            });
+        }
         tasks.push(Task {
-            key: [reader.name, size.name, delivery],
+            key: [MEMCPY, column.size.name, delivery],
             units,
             round: Box::new(move || {
-                assert_eq!(read(pieces, room) as usize, replies, "{}", reader.name);
+                let reply = units / replies;
+                assert_eq!(copied(pieces, room.max(reply + READ), reply), replies);
             }),
         });
     }
-    tasks.push(Task {
-        key: [MEMCPY, size.name, delivery],
-        units,
-        round: Box::new(move || {
-            let reply = units / replies;
-            assert_eq!(copied(pieces, room.max(reply + READ), reply), replies);
-        }),
-    });
     let mut timings = side_by_side(&mut tasks, ROUNDS);
     timings.extend(side_by_side(&mut slow, FEW_ROUNDS));
     timings
