@@ -38,16 +38,19 @@ fn disturbed(fleet: &Fleet, marks: &Marks, parent: &str, instead: &str, words: &
     command
 }
 
+/// A terminal with the script `start`, which runs [`disturbed`]. Its node runs as long as the fleet is kept.
+fn terminal(parent: &str, instead: &str, words: &[&str]) -> (Fleet, Shell) {
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    shell.write_script(&disturbed(&fleet, shell.marks(), parent, instead, words));
+    (fleet, shell)
+}
+
 /// `posix_spawn` waits for the child as `vfork` does, and a process can't stop during that wait.
 #[test]
 fn ctrl_z_at_the_start_of_the_keeper_suspends_the_job() {
     let _turn = turn::take();
-    let fleet = Fleet::start(1);
-    let shell = Shell::start(Marks::new());
     let instead = "if (!vfork()) { kill(0, SIGTSTP); _exit(0); } SPAWN;";
-    let words = ["key", "sh", "-c", "exit 7"];
-    let quorlock = disturbed(&fleet, shell.marks(), "quorlock", instead, &words);
-    shell.write_script(&quorlock);
+    let (_fleet, shell) = terminal("quorlock", instead, &["key", "sh", "-c", "exit 7"]);
     shell.press("sh start\nfg; echo $? > part; mv part status\n");
     assert_eq!(shell.marks().wait_for("status"), "7\n");
 }
@@ -87,12 +90,8 @@ fn the_command_has_the_signal_mask_of_quorlock() {
 #[test]
 fn ctrl_c_just_before_the_start_of_the_command_is_not_lost() {
     let _turn = turn::take();
-    let fleet = Fleet::start(1);
-    let shell = Shell::start(Marks::new());
     let instead = "kill(-getpgid(getppid()), SIGINT); SPAWN;";
-    let words = ["key", "sleep", "3"];
-    let quorlock = disturbed(&fleet, shell.marks(), "lock-keeper", instead, &words);
-    shell.write_script(&quorlock);
+    let (_fleet, shell) = terminal("lock-keeper", instead, &["key", "sleep", "3"]);
     shell.press("sh start\necho $? > part; mv part status\n");
     assert_eq!(shell.marks().wait_for("status"), "130\n");
 }
@@ -127,12 +126,12 @@ fn the_command_does_not_start_after_the_lease() {
 #[test]
 fn the_command_does_not_start_while_the_job_is_suspended() {
     let _turn = turn::take();
-    let fleet = Fleet::start(1);
-    let shell = Shell::start(Marks::new());
     let instead = "kill(-getpgid(getppid()), SIGTSTP); usleep(50000); SPAWN;";
-    let words = ["key", "sh", "-c", "echo command >> order"];
-    let quorlock = disturbed(&fleet, shell.marks(), "lock-keeper", instead, &words);
-    shell.write_script(&quorlock);
+    let (_fleet, shell) = terminal(
+        "lock-keeper",
+        instead,
+        &["key", "sh", "-c", "echo command >> order"],
+    );
     shell.press("sh start\nsleep 1; echo fg >> order; fg; mv order done\n");
     assert_eq!(shell.marks().wait_for("done"), "fg\ncommand\n");
 }
