@@ -111,6 +111,8 @@ impl Witness {
 /// Runs the witness: answers questions until the keeper ends.
 pub(super) fn run() -> io::Result<()> {
     let mut signals = Signals::start()?;
+    #[cfg(target_os = "linux")]
+    rustix::thread::set_name(c"lock-witness")?;
     // the witness has the mask of a keeper that has just started
     unblock(1..32)?;
     let mut got = BTreeSet::new();

@@ -312,3 +312,16 @@ fn state(pid: Pid) -> char {
         .and_then(|fields| fields.chars().next())
         .unwrap_or('X')
 }
+
+/// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
+#[test]
+fn the_helpers_have_the_names_that_the_docs_give() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = r#"children=$(grep -ls "^PPid:.$PPID$" /proc/[0-9]*/status)
+        grep -h ^Name: /proc/$PPID/status $children | cut -f 2 | sort > part; mv part names"#;
+    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+    shell.press("sh start\n");
+    let names = shell.marks().wait_for("names");
+    assert_eq!(names, "lock-keeper\nlock-witness\nsh\n");
+}
