@@ -156,7 +156,7 @@ pub(crate) enum Action {
     /// another user: write `sudo quorlock run ..`, not `quorlock run .. -- sudo CMD`.
     ///
     /// Exit status: that of CMD, or 128 + N if signal N ended it; 64 bad arguments; 69 too few nodes could be used, or the job may
-    /// be done; 74 the lock was lost while CMD ran; 75 the lock was not free within --wait (see --conflict-exit-code); 126 CMD
+    /// be done; 74 the lock was lost before CMD ended; 75 the lock was not free within --wait (see --conflict-exit-code); 126 CMD
     /// can't be run; 127 CMD does not exist.
     #[command(after_help = "Examples:
   quorlock run nightly ./report.sh              wait for the lock, then run the script

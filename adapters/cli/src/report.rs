@@ -108,8 +108,10 @@ pub(crate) struct LostLine {
     #[serde(flatten)]
     keys: KeyNames,
     cause: &'static str,
-    /// The time from the end of the command to the end of validity. Negative if the command ended too late.
-    ended_before_ms: f64,
+    /// The time from the end of the command to the end of validity. Negative if the command ended too late. `None` if it
+    /// was not started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended_before_ms: Option<f64>,
 }
 
 /// The command has ended, but some processes that it started are still running.
@@ -233,17 +235,20 @@ impl ReleasedLine {
 }
 
 impl LostLine {
-    /// `dead_at` is when the last process of the command was dead. `cause` is `None` if the lock was still valid then.
-    /// `suspended` is true if the command was stopped at that time, for example by Ctrl-Z.
+    /// `dead_at` is when the last process of the command was dead, or `None` if the command was not started. `cause` is `None` if
+    /// the client has not reported a loss. `suspended` is true if the command was stopped at its deadline, for example by Ctrl-Z.
     pub(crate) fn new(
         keys: Keys,
         cause: Option<LostCause>,
         suspended: bool,
-        dead_at: Instant,
+        dead_at: Option<Instant>,
         valid_until: Instant,
     ) -> Self {
-        let before = valid_until.saturating_duration_since(dead_at);
-        let after = dead_at.saturating_duration_since(valid_until);
+        let ended_before_ms = dead_at.map(|dead_at| {
+            let before = valid_until.saturating_duration_since(dead_at);
+            let after = dead_at.saturating_duration_since(valid_until);
+            (before.as_secs_f64() - after.as_secs_f64()) * 1e3
+        });
         Self {
             keys: KeyNames(keys),
             cause: match cause {
@@ -258,7 +263,7 @@ impl LostLine {
                     "it was not renewed any more"
                 }
             },
-            ended_before_ms: (before.as_secs_f64() - after.as_secs_f64()) * 1e3,
+            ended_before_ms,
         }
     }
 }
@@ -531,17 +536,19 @@ impl Display for NodeLine {
 
 impl Display for LostLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let side = if self.ended_before_ms.is_sign_negative() {
+        write!(f, "lost {}: {}; ", self.keys, self.cause)?;
+        let Some(ms) = self.ended_before_ms else {
+            return f.write_str("the command was not started");
+        };
+        let side = if ms.is_sign_negative() {
             "AFTER"
         } else {
             "before"
         };
         write!(
             f,
-            "lost {}: {}; the command was dead {:.0} ms {side} the end of validity",
-            self.keys,
-            self.cause,
-            self.ended_before_ms.abs()
+            "the command was dead {:.0} ms {side} the end of validity",
+            ms.abs()
         )
     }
 }
@@ -642,7 +649,7 @@ mod tests {
         RunEvent::Lost(LostLine {
             keys: keys(&["k"]),
             cause: "it expired",
-            ended_before_ms,
+            ended_before_ms: Some(ended_before_ms),
         })
     }
 

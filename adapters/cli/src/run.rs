@@ -137,14 +137,14 @@ async fn session(
     report.settle(FIRST_LINES);
     let variables = variables(&guard, until);
     let ended = supervisor.run(args, variables, &guard, report).await;
-    if let Some(lost) = ended.as_ref().ok().and_then(|ended| ended.lost.clone()) {
-        report.say(&RunEvent::Lost(lost));
+    if let Ok(Ended::Lost(lost)) = &ended {
+        report.say(&RunEvent::Lost(lost.clone()));
     }
     let done = Instant::now();
     let held = done.saturating_duration_since(held_since);
     let extensions = guard.parts().iter().map(|part| part.extension().count);
     let extensions: Vec<u64> = extensions.collect();
-    let succeeded = matches!(&ended, Ok(Ended { status, lost: None }) if status.success());
+    let succeeded = matches!(&ended, Ok(Ended::Held(status)) if status.success());
     let mut is_unmarked = false;
     let release = match job.filter(|_| succeeded) {
         Some(job) => {
@@ -162,10 +162,9 @@ async fn session(
         let released = ReleasedLine::new(part, &unconfirmed, held, extensions);
         report.say(&RunEvent::Released(released));
     }
-    let Ended { status, lost } = ended?;
-    if lost.is_some() {
+    let Ended::Held(status) = ended? else {
         return Ok(Exit::LOST);
-    }
+    };
     match release.parts.iter().find(|part| part.told.lost.is_some()) {
         Some(Part { keys, .. }) => Err(Failed::new(
             Exit::LOST,

@@ -28,16 +28,16 @@ const SPREAD: Duration = Duration::from_millis(5);
 const KEEPER_DIED: &str =
     "the command was killed, because the process that watches it (lock-keeper) was killed";
 
-const LOST_BEFORE_START: &str = "the lock was lost before the command could be started";
-
 /// Signals that do not end the wait for the lock.
 const HARMLESS: [Signal; 3] = [Signal::CONT, Signal::URG, Signal::WINCH];
 
+/// How the command has ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
-    pub(crate) status: ExitStatus,
-    /// Set if the lock was lost, or nearly lost, while the command ran.
-    pub(crate) lost: Option<LostLine>,
+pub(crate) enum Ended {
+    /// The lock was held all the time.
+    Held(ExitStatus),
+    /// The lock was lost, or nearly lost, before the command started or while it ran.
+    Lost(LostLine),
 }
 
 /// Receives signals, and starts the keeper before the lock is acquired.
@@ -82,7 +82,7 @@ impl Supervisor {
     /// Runs the command, and waits until all its processes have ended.
     ///
     /// # Errors
-    /// The lock is lost before the command starts, the command can't be started, or the keeper was killed.
+    /// The command can't be started, or the keeper was killed.
     pub(crate) async fn run(
         &mut self,
         args: &RunArgs,
@@ -92,9 +92,9 @@ impl Supervisor {
     ) -> Result<Ended, Failed> {
         let (ttl, kill_after) = (args.ttl(), args.kill_after);
         let rule = DeadlineRule { ttl, kill_after };
-        let Some(mut told) = deadline(guard, rule) else {
-            return Err(Failed::new(Exit::LOST, LOST_BEFORE_START));
-        };
+        // If the lock is lost already, the keeper gets a deadline that is over, and does not start the command.
+        let now = Moment::now();
+        let mut told = deadline(guard, rule).unwrap_or(rule.lost(now, now));
         let program = args.command.first().cloned().unwrap_or_default();
         let job = Assignment {
             command: args.command.clone(),
@@ -112,12 +112,8 @@ impl Supervisor {
                 biased;
                 news = self.keeper.news() => match news {
                     Some(FromKeeper::Ended(ended)) => {
-                        let lost = lost_while(ended, guard, lost);
-                        if lost.is_some() && !ended.was_started {
-                            return Err(Failed::new(Exit::LOST, LOST_BEFORE_START));
-                        }
-                        let status = ExitStatus::from_raw(ended.status);
-                        return Ok(Ended { status, lost });
+                        let held = Ended::Held(ExitStatus::from_raw(ended.status));
+                        return Ok(lost_while(ended, guard, lost).map_or(held, Ended::Lost));
                     }
                     Some(FromKeeper::LeftRunning(left)) => report.say(&RunEvent::LeftRunning(left)),
                     Some(FromKeeper::NotStarted(number)) => {
@@ -210,5 +206,6 @@ fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> 
         }
         None => return None,
     };
+    let dead_at = ended.was_started.then_some(dead_at);
     Some(LostLine::new(keys, cause, suspended, dead_at, valid_until))
 }

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
+use serde_json::json;
 
 use super::support::{Marks, outcome, preload, run_on};
 use super::terminal::Shell;
@@ -118,9 +119,38 @@ fn the_command_does_not_start_after_the_lease() {
     let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
-    let text = "the lock was lost before the command could be started";
+    let text = "lost `key`: it could not be renewed in time; the command was not started";
     assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
-    assert!(!outcome.stderr.contains("was dead"), "{}", outcome.stderr);
+}
+
+/// `quorlock` is stopped while it reports the grant, before the keeper knows the command.
+#[test]
+fn the_command_does_not_start_if_the_lease_ends_right_after_the_grant() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <signal.h>
+        #include <string.h>
+        #include <sys/syscall.h>
+        #include <unistd.h>
+
+        ssize_t write(int file, const void *bytes, size_t length) {
+            if (file == 2 && memmem(bytes, length, "acquired", 8)) {
+                if (!fork()) { sleep(1); kill(getppid(), SIGCONT); _exit(0); }
+                raise(SIGSTOP);
+            }
+            return syscall(SYS_write, file, bytes, length);
+        }"#;
+    let words = ["--json", "--ttl", "1s", "key", "touch", "ran"];
+    let mut command = run_on(&fleet.urls(), &words);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    command.current_dir(marks.directory());
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+    let lost = json!({"event": "lost", "key": "key", "cause": "it could not be renewed in time"});
+    assert_eq!(outcome.event("lost"), lost);
 }
 
 #[test]
