@@ -82,14 +82,16 @@ struct Effects {
     connections: Vec<(Output, Option<Address>)>,
     events: Vec<(Event, Option<Arc<LockState>>)>,
     wakers: Wakers,
-    /// Callers that wait for a grant or a release; see [`relay`](crate::relay).
-    relayed: Wakers,
+    /// Callers that wait for a grant. The [`relay`](crate::relay) wakes them first, because their leases are running.
+    granted: Wakers,
+    /// Callers that wait for a release.
+    released: Wakers,
 }
 
 impl Effects {
     /// The number of tasks to wake.
     fn callers(&self) -> usize {
-        self.wakers.len() + self.relayed.len()
+        self.wakers.len() + self.granted.len() + self.released.len()
     }
 }
 
@@ -204,8 +206,10 @@ impl Driver {
                     effects.connections.push((output, address));
                 }
                 Output::Event(event) => {
-                    let wakers = if matches!(event, Event::Acquired(_) | Event::Released(_)) {
-                        &mut effects.relayed
+                    let wakers = if matches!(event, Event::Acquired(_)) {
+                        &mut effects.granted
+                    } else if matches!(event, Event::Released(_)) {
+                        &mut effects.released
                     } else {
                         &mut effects.wakers
                     };
@@ -266,7 +270,8 @@ impl Driver {
     /// Wakes tasks and writes to the log. Both run foreign code, so no mutex is held.
     fn tell(&mut self, effects: &mut Effects, now: Instant) {
         wake(&mut effects.wakers);
-        self.client.relay.start(&mut effects.relayed, now);
+        effects.granted.append(&mut effects.released);
+        self.client.relay.start(&mut effects.granted, now);
         if effects.events.is_empty() {
             return;
         }
