@@ -19,26 +19,36 @@ end
 local queue = KEYS[ARGV[4] == '' and 2 or 3]
 local waiter = ARGV[8]
 local text = redis.call('GET', queue) or ''
-local places, last, first, ends = {}, us, nil, nil
-for at = 1, #text, 83 do
-  local place = string.sub(text, at, at + 82)
-  local other = string.sub(place, 1, 66)
-  local till = tonumber(string.sub(place, 68)) or 0
-  if other ~= waiter and till > us then
-    places[#places + 1] = place
-    last = math.max(last, till)
+-- If an earlier waiter has a place, these become the name of the first one and the end of its place.
+local first, ends = waiter ~= '' and waiter, nil
+if not holder then
+  for at = 1, #text, 83 do
+    local other = string.sub(text, at, at + 65)
     if not first or other < first then
-      first, ends = other, till
+      -- tonumber is slow, so it comes last
+      local till = tonumber(string.sub(text, at + 67, at + 82)) or 0
+      if till > us then
+        first, ends = other, till
+      end
     end
   end
-end
-if not holder and (not first or (waiter ~= '' and waiter < first)) then
-  refusal = refuse_token(1)
-  if refusal then
-    return refusal
+  if not ends then
+    refusal = refuse_token(1)
+    if refusal then
+      return refusal
+    end
+    redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+    return {1, 0, us}
   end
-  redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
-  return {1, 0, us}
+end
+local places, last = {}, us
+for at = 1, #text, 83 do
+  local place = string.sub(text, at, at + 82)
+  local till = tonumber(string.sub(place, 68)) or 0
+  if till > us and string.sub(place, 1, 66) ~= waiter then
+    places[#places + 1] = place
+    last = math.max(last, till)
+  end
 end
 if waiter ~= '' and #places < 256 then
   local till = us + tonumber(ARGV[9]) * 1000

@@ -45,7 +45,7 @@ pub const ACQUIRE: Script = Script {
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "91c176a976f35a3e42fc86020a90dad91729e234",
+    sha: "4b3cbcbf2c8664b96a20ee40c3672b5f856fba59",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
