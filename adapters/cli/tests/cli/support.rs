@@ -163,7 +163,25 @@ fn objects_in(text: &str) -> Vec<Value> {
     let objects = text.lines().filter(|line| line.starts_with('{'));
     objects
         .map(|line| serde_json::from_str(line).unwrap())
+        .inspect(assert_documented)
         .collect()
+}
+
+/// Checks that the guide to the command names each field of the JSON output, and each word that a script may compare.
+fn assert_documented(value: &Value) {
+    let guide = include_str!("../../../../core/docs/command.md");
+    let (_, section) = guide.split_once("## JSON").unwrap();
+    for (field, value) in value.as_object().into_iter().flatten() {
+        let is_word = ["event", "outcome", "state", "verdict"].contains(&field.as_str());
+        let word = value.as_str().filter(|_| is_word);
+        for name in word.into_iter().chain([field.as_str()]) {
+            let is_named = section.contains(&format!("`{name}`"));
+            assert!(is_named, "the section on JSON in command.md lacks `{name}`");
+        }
+        assert_documented(value);
+    }
+    let items = value.as_array().into_iter().flatten();
+    items.for_each(assert_documented);
 }
 
 /// Starts the command and waits for its end.
