@@ -144,8 +144,12 @@ enum OverallState {
     Gathering { since: Instant },
     /// The caller has got the last step.
     Over,
-    /// Pauses, without any parts.
-    Pausing { part: usize, until: Instant },
+    /// Pauses without any parts, because one was `refused`. Then waits for the part `next`.
+    Pausing {
+        refused: usize,
+        next: usize,
+        until: Instant,
+    },
     /// Waits for one part, without any others.
     Waiting { part: usize },
 }
@@ -221,10 +225,10 @@ impl AllOrNothing {
                     self.retreat(silent, false);
                 }
             }
-            OverallState::Pausing { part, .. } if self.is_late() => {
-                self.end(PartStep::Failed { part });
+            OverallState::Pausing { refused, .. } if self.is_late() => {
+                self.end(PartStep::Failed { part: refused });
             }
-            OverallState::Pausing { part, .. } => self.wait_for(part),
+            OverallState::Pausing { next, .. } => self.wait_for(next),
             OverallState::Over | OverallState::Waiting { .. } => {}
         }
     }
@@ -343,11 +347,15 @@ impl AllOrNothing {
         };
         self.retreats = self.retreats.saturating_add(1);
         self.hold_for = self.draw_hold();
-        let part = if starts_over { 0 } else { part };
+        let next = if starts_over { 0 } else { part };
         if until == self.now {
-            self.wait_for(part);
+            self.wait_for(next);
         } else {
-            self.phase = OverallState::Pausing { part, until };
+            self.phase = OverallState::Pausing {
+                refused: part,
+                next,
+                until,
+            };
         }
     }
 

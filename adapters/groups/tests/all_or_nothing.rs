@@ -210,6 +210,17 @@ fn the_deadline_ends_tries_and_pauses() {
 }
 
 #[test]
+fn a_deadline_during_a_pause_names_the_part_that_was_refused() {
+    let mut locks = locks(3, Wait::Until(at(100)));
+    locks.handle_refused(at(1), 2, Refused::ForNow);
+    locks.handle_granted(at(2), 2);
+    // after its pause, the caller would start over with part 0
+    locks.handle_refused(at(3), 1, Refused::ForNow);
+    locks.handle_timeout(at(100));
+    assert_eq!(orders(&mut locks).last(), Some(&failed(1)));
+}
+
+#[test]
 fn a_silent_part_is_waited_for_alone() {
     let [soon, late] = [500, 9_000].map(|millis| Wait::Until(at(millis)));
     for (wait, silent_from) in [(soon, 250), (late, 1_000), (Wait::Forever, 1_000)] {
