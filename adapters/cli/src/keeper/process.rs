@@ -288,7 +288,8 @@ impl Supervision {
                 // `quorlock` is stopped too, and must continue to report this
                 self.stop_or_continue_quorlock(Signal::CONT);
             }
-            if now < kill {
+            // a command that was not started has nothing to clean up
+            if now < kill && self.stdin.is_none() {
                 self.terminate();
                 next = kill;
             } else {

@@ -2,11 +2,12 @@
 
 use std::process::Command;
 
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 use serde_json::json;
 
-use super::support::{Marks, outcome, preload, run_on};
+use super::support::{Marks, Running, outcome, preload, run_on, wait_for_key};
 use super::terminal::Shell;
 
 /// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
@@ -121,6 +122,24 @@ fn the_command_does_not_start_after_the_lease() {
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
     let text = "lost `key`: it could not be renewed in time; the command was not started";
     assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
+}
+
+/// The first renewal finds the other owner after 3.3 s. A command that ignores `SIGTERM` would then have 5 s to clean up.
+#[test]
+fn a_command_that_was_not_started_gets_no_time_to_clean_up() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "sleep(5); signal(SIGTERM, SIG_IGN); SPAWN;";
+    let words = ["--json", "key", "touch", "ran"];
+    let running = Running::start(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    wait_for_key(&fleet, "key");
+    Connection::to(&fleet[0]).call(&["SET", "key", "thief", "PX", "60000"]);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+    assert_eq!(outcome.event("lost")["cause"], "another owner has it");
+    let held = outcome.event("released")["held_ms"].as_f64().unwrap();
+    assert!(held < 8_000.0, "{}", outcome.stderr);
 }
 
 /// `quorlock` is stopped while it reports the grant, before the keeper knows the command.
