@@ -270,7 +270,7 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
     };
     let error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
-            format!("all {permits} permits of {keys} are taken: {error}")
+            format!("got none of the {permits} permits of {keys}: {error}")
         }
         _ => error.to_string(),
     };

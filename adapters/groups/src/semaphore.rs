@@ -120,7 +120,8 @@ impl Semaphore {
         self.acquire_within(Duration::MAX).await
     }
 
-    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once.
+    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once. Each try takes a round trip, so a
+    /// short `patience` may end before all permits were tried.
     ///
     /// # Errors
     /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is

@@ -112,7 +112,7 @@ fn two_of_three_run_at_a_time_and_each_knows_its_permit() {
     };
     let refused = run(&["-n"]);
     assert_eq!((refused.code(), &*refused.stdout), (75, ""));
-    let words = "all 2 permits of `key` are taken";
+    let words = "got none of the 2 permits of `key`";
     assert!(refused.stderr.contains(words), "{}", refused.stderr);
     let waiter = thread::spawn({
         let urls = fleet.urls();
