@@ -24,8 +24,11 @@ use crate::runtime::Alarm;
 use crate::shared::{AllNames, ClientState, Handle};
 use crate::watched::{Wakers, wake};
 
-/// A lock that was granted. Dropping the guard releases the lock in the background, without blocking.
+/// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
+///
+/// The drop never waits for an answer. But the process may end right after the last lock of a client, so that drop sends the
+/// release itself. This can block for 5 ms, and for 50 ms more if no [`Client`](crate::Client) is left.
 ///
 /// A guard can outlive its lock, because a lease ends by time. Check [`is_held`](Self::is_held) before each step that needs
 /// the lock, or let [`run`](Self::run) stop the work.

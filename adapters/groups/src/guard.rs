@@ -14,7 +14,7 @@ use futures_util::future::{Either, FutureExt, join_all, select};
 use quorlock_driver::{ExtendError, FencingToken, Guard, Keys, Lost, LostFuture, Release, Verdict};
 
 /// Several locks that were acquired together. If one part is lost, the whole guard is lost. Dropping the guard releases all locks
-/// in the background, without blocking.
+/// in the background, as for a [`Guard`].
 ///
 /// It has one [`Guard`] for each part.
 #[derive(Debug)]
