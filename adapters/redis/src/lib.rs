@@ -20,6 +20,8 @@
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline.
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
 //!   [`Client::close`] before your program ends: otherwise a slow node may miss a release, and keep the key until it expires.
+//! - All clients of this crate share one thread, which runs until the program ends.
+//! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline ends with `INFO server`, which shows whether the server has restarted.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
 //! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
@@ -61,14 +63,33 @@ pub fn builder<C: Connection>(
     // a node without user, password and database, because the connection has them
     let plain: NodeUrl = "localhost".parse()?;
     for (name, connection) in nodes {
-        let node: NodeUrl = name.as_ref().parse()?;
+        let node: NodeUrl = without_tls(name.as_ref()).parse()?;
         let name = PathBuf::from(node.name());
         names.push(plain.at(Target::Fixed(Address::Unix(name.clone()))));
         connections.insert(name, connection);
     }
-    let runtime = || TokioRuntime::on_own_thread();
     let builder = Builder::new(move || Ok(Arc::new(SharedConnections(runtime()?, connections))));
     Ok(names.into_iter().fold(builder, Builder::node))
+}
+
+/// The runtime of all clients, whose thread never ends. If a command of a lock finds that a `ConnectionManager` has lost its
+/// connection, redis-rs connects again in this runtime. The program still needs that connection after it has dropped the client.
+fn runtime() -> io::Result<TokioRuntime> {
+    static RUNTIME: OnceLock<TokioRuntime> = OnceLock::new();
+    if let Some(runtime) = RUNTIME.get() {
+        return Ok(runtime.clone());
+    }
+    let runtime = TokioRuntime::on_own_thread()?;
+    Ok(RUNTIME.get_or_init(|| runtime).clone())
+}
+
+/// The URL with a scheme that does not ask for TLS. It only serves as a name, so it must not need the feature `tls`.
+fn without_tls(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return url.to_owned();
+    };
+    let scheme = scheme.replace("rediss", "redis");
+    format!("{}://{rest}", scheme.replace("valkeys", "valkey"))
 }
 
 /// A runtime that opens no sockets. It looks a connection up by its name, as if that were the path of a Unix socket.
@@ -105,6 +126,8 @@ impl<C: Connection> Runtime for SharedConnections<C> {
 }
 
 /// A stream that sends commands over a connection of [`redis`], for your own [`Runtime`].
+///
+/// redis-rs may connect again in the tokio runtime of the caller. So that runtime must run as long as the connection is used.
 ///
 /// # Panics
 /// The caller is not in a tokio runtime.

@@ -83,3 +83,14 @@ async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
     assert!(rest.is_pending(), "{rest:?}");
     assert!(matches!(written, Poll::Ready(Err(_))));
 }
+
+#[test]
+fn the_name_of_a_connection_may_be_a_url_with_tls() {
+    for url in ["rediss://user:secret@host:7000", "valkeys://host:7000"] {
+        let mut errors = VecDeque::new();
+        errors.resize_with(1_000, || Err((ErrorKind::Io, "refused").into()));
+        let builder = quorlock_redis::builder([(url, Script(Arc::new(Mutex::new(errors))))]);
+        let client = builder.unwrap().build().unwrap();
+        assert_eq!(client.nodes().first().unwrap().name, "host:7000");
+    }
+}

@@ -181,6 +181,33 @@ fn a_restart_behind_a_shared_connection_costs_the_vote() {
     }
 }
 
+/// A command of the lock is the first to notice that the server is gone, so redis-rs connects again in the client's runtime.
+async fn drop_the_client_while_the_server_is_down() {
+    let server = Server::start(&Options::new());
+    let client = redis::Client::open(server.url()).unwrap();
+    let mut connection = client.get_connection_manager().await.unwrap();
+    let nodes = [(server.address().to_string(), connection.clone())];
+    server.kill();
+    let client = quorlock_redis::builder(nodes).unwrap().build().unwrap();
+    client.ready(Duration::from_millis(300)).await.unwrap_err();
+    client.close(Duration::ZERO).await;
+    drop(client);
+    server.restart();
+    for _ in 0..100 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        if redis::cmd("PING").exec_async(&mut connection).await.is_ok() {
+            return;
+        }
+    }
+    unreachable!("the program has no connection");
+}
+
+#[test]
+fn the_connection_of_the_program_outlives_the_client() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(drop_the_client_while_the_server_is_down());
+}
+
 /// A connection whose first request is delayed, as if the queue of redis-rs were full.
 #[derive(Clone)]
 struct Crowded(ConnectionManager, Arc<AtomicBool>);
