@@ -102,7 +102,7 @@ impl NodeStatus {
     /// The present state of all nodes. After the client was closed, none of them votes.
     pub(crate) fn of_all(client: &ClientState) -> Vec<Self> {
         let shared = client.lock();
-        let mut nodes = Self::last(&shared);
+        let mut nodes = Self::last(&shared, client.now());
         if shared.ended {
             let closed = || Problem::Disconnected("the client is closed".into());
             for node in &mut nodes {
@@ -113,12 +113,12 @@ impl NodeStatus {
     }
 
     /// The last state that the client has seen.
-    fn last(shared: &Shared) -> Vec<Self> {
+    fn last(shared: &Shared, now: Instant) -> Vec<Self> {
         let core = &shared.core;
         let status = |node| {
             Some(Self {
                 name: core.name(node)?.to_owned(),
-                problem: core.problem(node),
+                problem: core.problem_at(now, node),
                 warning: core.warning(node),
             })
         };
@@ -149,7 +149,7 @@ impl NodeWatch {
             (fresh || changes.ended).then_some(fresh.then_some(changes.count))
         });
         self.told = news.await?;
-        Some(NodeStatus::last(&self.client.lock()))
+        Some(NodeStatus::last(&self.client.lock(), self.client.now()))
     }
 }
 

@@ -41,6 +41,17 @@ fn the_name_of_a_client_may_have_spaces() {
     assert!(clients.value().as_str().unwrap().contains("name=my_caf_@"));
 }
 
+/// The task of an idle client sleeps until the quarantine ends.
+#[test]
+fn an_idle_client_counts_a_quarantine_down() {
+    let server = Server::start_young(&Options::new());
+    let builder = quorlock_tokio::builder().nodes([server.url()]).unwrap();
+    let client = builder.build().unwrap();
+    // the quarantine ends after 10 to 11.2 s
+    thread::sleep(Duration::from_secs(7));
+    block_on(client.ready(Duration::from_secs(7))).unwrap();
+}
+
 /// The map of slots names no new node, so no node changes after it.
 #[test]
 fn a_cluster_with_one_primary_is_ready_at_once() {
