@@ -368,8 +368,8 @@ pub struct NodeChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Warning {
-    /// This user may not end its earlier connections (`CLIENT KILL`). If a broken connection leaves an acquire behind, only the
-    /// deadline of that acquire stops it, by the clock of the server.
+    /// This user can't end its earlier connections, which needs `INFO` and `CLIENT KILL`. If a broken connection leaves an acquire
+    /// behind, only the deadline of that acquire stops it, by the clock of the server.
     CannotKill,
 }
 
@@ -377,7 +377,7 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::CannotKill => {
-                "CLIENT KILL is not allowed: a command from a broken connection may still run, up to \
+                "INFO or CLIENT KILL is not allowed: a command from a broken connection may still run, up to \
                  its deadline"
             }
         })

@@ -199,6 +199,9 @@ impl Handshake {
         if !self.steps.is_empty() || (step != HandshakeStep::KillOld && self.kill_old(out)) {
             HandshakeProgress::Waiting
         } else {
+            // the next connection needs both ids to end this one
+            let Identity { client_id, run_id } = self.identity;
+            self.info.can_kill &= client_id.is_some() && run_id.is_some();
             HandshakeProgress::Ready
         }
     }

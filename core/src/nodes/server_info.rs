@@ -57,8 +57,8 @@ pub struct ServerInfo {
     pub cannot_run_scripts: Option<ServerError>,
     /// The error of the server, if [`Replication`](crate::Replication) is on and this user can't wait for replicas.
     pub cannot_wait: Option<ServerError>,
-    /// Whether this user may end its earlier connections (`CLIENT KILL`). If not, an acquire carries a deadline by the clock of
-    /// the server.
+    /// Whether this user can end its earlier connections (`CLIENT KILL`, and `INFO` for the run id). If not, an acquire carries a
+    /// deadline by the clock of the server.
     pub can_kill: bool,
     /// Whether the server can raise a score without ever lowering it (`ZADD .. GT`, since Redis 6.2). Then a free lock can be
     /// taken without a script.

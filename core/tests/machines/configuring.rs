@@ -137,7 +137,11 @@ fn texts_of_node_verdicts() {
 
 #[test]
 fn a_warning_names_the_missing_command() {
-    assert!(Warning::CannotKill.to_string().starts_with("CLIENT KILL"));
+    assert!(
+        Warning::CannotKill
+            .to_string()
+            .starts_with("INFO or CLIENT KILL")
+    );
 }
 
 #[test]

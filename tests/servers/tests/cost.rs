@@ -222,13 +222,15 @@ impl Granting {
             this.conns.push(conn);
         }
         this.answer(b"%1\r\n$2\r\nid\r\n:1\r\n");
-        let time = "server_time_usec:1700000000000000";
-        let told = format!(
-            "${}\r\n{time}\r\n$1\r\nx\r\n:0\r\n-NOSCRIPT\r\n:0\r\n",
-            time.len()
-        );
         let loaded = "+sha\r\n".repeat(script::ALL.len());
-        this.answer([told, loaded].concat().as_bytes());
+        for (index, conn) in this.conns.iter().enumerate() {
+            let info = format!("run_id:{index:040}\nserver_time_usec:1700000000000000");
+            let told = format!(
+                "${}\r\n{info}\r\n$1\r\nx\r\n:0\r\n-NOSCRIPT\r\n:0\r\n{loaded}",
+                info.len()
+            );
+            answer(&mut this.client, this.now, *conn, told.as_bytes());
+        }
         for conn in &this.conns {
             assert!(
                 matches!(this.client.poll(), Output::Event(Event::Node(_))),
@@ -241,13 +243,7 @@ impl Granting {
 
     fn answer(&mut self, bytes: &[u8]) {
         for conn in &self.conns {
-            let mut written = 0;
-            let Ok(()) = self.client.write(*conn, |bytes| {
-                written += bytes.len();
-                Ok::<_, Infallible>(bytes.len())
-            });
-            assert!(written > 0);
-            self.client.handle_input(self.now, *conn, bytes);
+            answer(&mut self.client, self.now, *conn, bytes);
         }
     }
 
@@ -282,6 +278,17 @@ impl Granting {
             Output::Event(Event::Released(_))
         ));
     }
+}
+
+/// Takes what the client has written to a node, and answers it.
+fn answer(client: &mut CoreClient, now: Instant, conn: Conn, bytes: &[u8]) {
+    let mut written = 0;
+    let Ok(()) = client.write(conn, |bytes| {
+        written += bytes.len();
+        Ok::<_, Infallible>(bytes.len())
+    });
+    assert!(written > 0);
+    client.handle_input(now, conn, bytes);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Builder, Credentials, Login, RestartCheck, Ttl};
+use quorlock_driver::{Builder, Credentials, Login, RestartCheck, Ttl, Warning};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::servers::{Options, Server};
@@ -50,6 +50,17 @@ fn an_idle_client_counts_a_quarantine_down() {
     // the quarantine ends after 10 to 11.2 s
     thread::sleep(Duration::from_secs(7));
     block_on(client.ready(Duration::from_secs(7))).unwrap();
+}
+
+/// `CLIENT KILL` needs the run id: after a restart, another client may have the id of our old connection.
+#[test]
+fn a_user_without_info_can_not_end_old_connections() {
+    let server =
+        Server::start(&Options::new().with_line("user default on nopass ~* &* +@all -info"));
+    let client = builder().nodes([server.url()]).unwrap().build().unwrap();
+    let nodes = block_on(client.ready(PATIENCE)).unwrap();
+    assert_eq!(nodes.first().unwrap().warning, Some(Warning::CannotKill));
+    block_on(client.lock("key").run(async {})).unwrap();
 }
 
 /// The map of slots names no new node, so no node changes after it.
