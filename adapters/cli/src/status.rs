@@ -58,6 +58,7 @@ pub(crate) fn status(
     };
     block_on(async {
         let began = Instant::now();
+        let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
@@ -79,13 +80,13 @@ pub(crate) fn status(
                 // shows only the primary that has the key
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
             }
-            observer.find_holders([&status]).await;
+            // if this takes too long, the line shows the owner instead of the client's name
+            let _ = timeout(left(), observer.find_holders([&status])).await;
             lock = Some((observer.line(key, &status), status));
         }
         if !unlock {
             // if this takes too long, the nodes count as the client knows them
-            let left = (args.wait / 8 * 7).saturating_sub(began.elapsed());
-            let _ = timeout(left, note_refused_writes(&mut nodes, &observer)).await;
+            let _ = timeout(left(), note_refused_writes(&mut nodes, &observer)).await;
         }
         let votes_needed = if client.is_cluster() && lock.is_none() {
             // all primaries must vote, and the client must know one for each slot
