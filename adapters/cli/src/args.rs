@@ -333,7 +333,7 @@ pub(crate) struct AskArgs {
 /// See [`Action::List`].
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
-    /// Show only names that match this pattern, in which * stands for any text.
+    /// Show only names that match this pattern, as for KEYS of Redis: * stands for any text, and ? [ \ are special too.
     #[arg(default_value = "*")]
     pub(crate) pattern: OsString,
 
@@ -416,7 +416,7 @@ pub(crate) struct RunArgs {
     #[arg(long, short = 'E', value_name = "N")]
     pub(crate) conflict_exit_code: Option<u8>,
 
-    /// Print only problems, and what quorlock waits for.
+    /// Print only errors, a lost lock, and waits for a quarantine or for background processes.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 
