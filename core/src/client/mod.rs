@@ -615,7 +615,7 @@ impl CoreClient {
         }
         match operation {
             Operation::Subscribe => link.session.send_subscribe(now, request, &self.scratch),
-            Operation::Unsubscribe => link.session.send_unsubscribe(now, request, &self.scratch),
+            Operation::Unsubscribe => link.session.send_unsubscribe(now, &self.scratch),
             Operation::Acquire
             | Operation::Arm
             | Operation::Clock

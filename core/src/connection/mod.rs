@@ -23,6 +23,10 @@ use crate::time::Instant;
 use crate::wire::replication::Replication;
 use crate::wire::server_error::ServerError;
 
+/// Follows each `SUNSUBSCRIBE`, whose own answer can't be recognised: if the slot has just left, the server sends the same push
+/// unasked, and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
+const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
+
 /// The state of one connection, from its first byte to its last.
 pub struct Session<T> {
     config: NodeConfig,
@@ -60,8 +64,10 @@ enum Question<T> {
     Handshake,
     /// Answered by a push.
     Subscribe(T),
-    /// Answered by a push.
-    Unsubscribe(T),
+    /// Answered by pushes or by one error, and then by the reply to [`MARKER`].
+    Unsubscribe {
+        was_refused: bool,
+    },
 }
 
 /// What a session has read.
@@ -158,10 +164,8 @@ impl<T> Session<T> {
         self.unwritten = 0;
         let unanswered = core::mem::take(&mut self.queue).into_iter();
         unanswered.filter_map(|expected| match expected.question {
-            Question::Command(tag) | Question::Subscribe(tag) | Question::Unsubscribe(tag) => {
-                Some(tag)
-            }
-            Question::Handshake => None,
+            Question::Command(tag) | Question::Subscribe(tag) => Some(tag),
+            Question::Handshake | Question::Unsubscribe { .. } => None,
         })
     }
 
@@ -177,10 +181,11 @@ impl<T> Session<T> {
         self.expect(now, Question::Subscribe(tag));
     }
 
-    /// Sends an encoded `UNSUBSCRIBE` or `SUNSUBSCRIBE` for one channel. The server answers with a push.
-    pub fn send_unsubscribe(&mut self, now: Instant, tag: T, command: &[u8]) {
+    /// Sends an encoded `UNSUBSCRIBE` or `SUNSUBSCRIBE` for one channel. The session does not pass its answer on.
+    pub fn send_unsubscribe(&mut self, now: Instant, command: &[u8]) {
         self.out.extend_from_slice(command);
-        self.expect(now, Question::Unsubscribe(tag));
+        self.out.extend_from_slice(MARKER);
+        self.expect(now, Question::Unsubscribe { was_refused: false });
     }
 
     /// Notes that the command just appended to `out` needs an answer.
@@ -244,10 +249,19 @@ impl<T> Session<T> {
             };
             match question {
                 // a server refuses a subscription with an error, which is no push
-                Question::Command(tag) | Question::Subscribe(tag) | Question::Unsubscribe(tag) => {
+                Question::Command(tag) | Question::Subscribe(tag) => {
                     on(Received::Reply(tag, reply.value(), sent));
                     continue;
                 }
+                Question::Unsubscribe { .. } if matches!(reply.value(), Value::Map(_)) => continue,
+                Question::Unsubscribe { was_refused: false }
+                    if reply.value().as_error().is_some() =>
+                {
+                    let question = Question::Unsubscribe { was_refused: true };
+                    self.queue.push_front(Expected { sent, question });
+                    continue;
+                }
+                Question::Unsubscribe { .. } => break Err(SessionError::Unasked),
                 Question::Handshake => {}
             }
             let Some(handshake) = &mut self.handshake else {
@@ -423,30 +437,17 @@ fn read_push<T>(
         Some(Value::Bulk(text) | Value::Simple(text)) => text,
         _ => b"",
     };
-    let oldest = queue.front().map(|expected| &expected.question);
     match text() {
         b"message" | b"smessage" => on(Received::Message(text(), text())),
-        b"ssubscribe" | b"subscribe" | b"unsubscribe" => {
-            if let Some(Question::Subscribe(_) | Question::Unsubscribe(_)) = oldest {
-                answer(queue.pop_front(), push, on);
+        b"ssubscribe" | b"subscribe" => {
+            if let Some(Question::Subscribe(_)) = queue.front().map(|it| &it.question)
+                && let Some(Expected { sent, question }) = queue.pop_front()
+                && let Question::Subscribe(tag) = question
+            {
+                on(Received::Reply(tag, push, sent));
             }
         }
-        // A server also sends this on its own, when the slot leaves it. If that comes just before the answer to our command for
-        // another channel, the two answers are swapped. That does no harm, because each one names its channel.
-        b"sunsubscribe" => {
-            if let Some(Question::Unsubscribe(_)) = oldest {
-                answer(queue.pop_front(), push, on);
-            }
-            on(Received::ChannelEnded(text()));
-        }
+        b"sunsubscribe" => on(Received::ChannelEnded(text())),
         _ => {}
-    }
-}
-
-fn answer<T>(answered: Option<Expected<T>>, push: Value<'_>, on: &mut impl FnMut(Received<'_, T>)) {
-    if let Some(Expected { sent, question }) = answered
-        && let Question::Subscribe(tag) | Question::Unsubscribe(tag) = question
-    {
-        on(Received::Reply(tag, push, sent));
     }
 }

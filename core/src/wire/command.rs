@@ -103,7 +103,8 @@ pub enum Instruction {
     Set(Claim),
     /// Send a message each time the lock is released.
     Subscribe,
-    /// Stop these messages.
+    /// Stop these messages. In a cluster, the server may send a push and also `MOVED`: do not take that error for the reply to
+    /// the next command. [`Session`](crate::server::Session) takes care of this.
     Unsubscribe,
 }
 

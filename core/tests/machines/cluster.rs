@@ -1,13 +1,13 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
 use quorlock_core::{
-    AcquireRequest, Event, Keys, MAX_NODES, Problem, Ttl, Wait,
+    AcquireRequest, Event, Keys, LockId, MAX_NODES, Problem, Ttl, Wait,
     event::{AcquireFailure, Verdict},
     server::{HashSlot, script},
 };
 
 use crate::support::cluster::{ASKING, DONE, FOO, SLOTS, Wants, World};
-use crate::support::wire::{Wire, commands};
+use crate::support::wire::{HELLO, Wire, commands};
 use crate::support::{at, config, millis, nodes};
 
 #[test]
@@ -352,8 +352,13 @@ fn push(kind: &str, rest: &str) -> String {
 
 /// A client that waits for `foo` on node `b`.
 fn waiting() -> World {
+    waiter().0
+}
+
+/// As [`waiting`], with the lock that waits.
+fn waiter() -> (World, LockId) {
     let mut world = World::halves();
-    world.acquire("foo", Wait::Forever);
+    let lock = world.acquire("foo", Wait::Forever);
     world.sent("b");
     world.receive("b", HELD);
     let sent = world.sent("b");
@@ -361,7 +366,7 @@ fn waiting() -> World {
     assert!(listen.contains("\r\nSSUBSCRIBE\r\n") && again.contains("foo"));
     world.receive("b", &(push("ssubscribe", ":1") + HELD));
     assert_eq!(world.sent("b"), "");
-    world
+    (world, lock)
 }
 
 #[test]
@@ -387,14 +392,40 @@ fn waiters_subscribe_to_the_channel_of_the_slot() {
     world.to(1_500 + LISTEN_ON);
     let sent = world.sent("b");
     assert!(sent.starts_with("*2\r\n$12\r\nSUNSUBSCRIBE\r\n"), "{sent}");
-    world.receive("b", &push("sunsubscribe", ":0"));
-    world.acquire("foo", Wait::Try);
-    world.sent("b");
-    world.receive("b", DONE);
-    assert!(
-        matches!(world.events()[..], [Event::Acquired(_)]),
-        "in step"
-    );
+}
+
+/// If the slot leaves just before the server reads `SUNSUBSCRIBE`, the server sends its own push and then the answer. Redis 7 and
+/// Valkey 9 answer with `MOVED`, and Redis 8 with a second push.
+#[test]
+fn no_answer_to_an_unsubscribe_reaches_another_command() {
+    let (ended, moved) = (push("sunsubscribe", ":0"), World::moved("a"));
+    for answer in [
+        ended.clone(),
+        moved.clone(),
+        ended.repeat(2),
+        ended + &moved,
+    ] {
+        let (mut world, waiter) = waiter();
+        world.client.cancel(world.now, waiter);
+        world.to(1_000 + LISTEN_ON);
+        world.events();
+        let [free, held] = ["{foo}free", "{foo}held"].map(|key| world.acquire(key, Wait::Try));
+        let mut scripts = [DONE, HELD].into_iter();
+        for command in commands(world.sent("b").as_bytes()) {
+            let reply = match &*command[0] {
+                "TIME" => "*2\r\n$1\r\n1\r\n$1\r\n0\r\n",
+                "SUNSUBSCRIBE" => &answer,
+                "HELLO" => HELLO,
+                _ => scripts.next().unwrap(),
+            };
+            world.receive("b", reply);
+        }
+        let events = world.events();
+        assert!(
+            matches!(&events[..], [Event::Acquired(won), Event::AcquireFailed(lost)] if [won.lock, lost.lock] == [free, held]),
+            "{answer:?}: {events:?}"
+        );
+    }
 }
 
 #[test]
