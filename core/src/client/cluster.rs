@@ -1,7 +1,7 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
-//! The client asks for the map when a node connects, stalls or disconnects, and when a slot has moved. It asks again,
-//! with growing pauses, until it is connected to the primary of each slot. The pause is never shorter than the first one of
+//! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, and after `CLUSTERDOWN`. It
+//! asks again, with growing pauses, until it is connected to the primary of each slot. The pause is never shorter than the first one of
 //! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
 //! than another.
 
@@ -74,7 +74,7 @@ impl CoreClient {
 
     /// Asks for the map at `soonest`, or later if the last question was just before.
     pub(super) fn want_slots(&mut self, soonest: Instant) {
-        let least = self.config.timing.refresh.first;
+        let least = self.config.timing.refresh.pause(1);
         if let Some(cluster) = &mut self.cluster {
             let earliest = cluster.asked.map_or(soonest, |(_, at)| at + least);
             cluster.due = cluster.due.min(soonest.max(earliest));
@@ -108,7 +108,7 @@ impl CoreClient {
         };
         cluster.asked = Some((node, now));
         // if this node has not answered by then, the client asks another one
-        cluster.due = now + self.config.timing.refresh.longest;
+        cluster.due = now + self.config.timing.refresh.pause(u32::MAX);
         cluster.wanted = false;
         if let Some(link) = self.links.get_mut(node.index()) {
             self.scratch.clear();

@@ -85,7 +85,15 @@ impl CoreClient {
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
         }
+        if found.map_may_be_old {
+            // not sooner, because each map ends the pauses of the waiters
+            self.want_slots(now + self.config.timing.refresh.longest);
+        }
         if let Some(ranges) = found.slots {
+            if ranges.is_empty() {
+                // the node may have left the cluster
+                self.find_seeds();
+            }
             self.on_slots(node, ranges);
         }
     }
@@ -114,6 +122,8 @@ struct Found {
     ready: bool,
     /// Commands that belong to another node.
     redirects: Vec<(CommandId, Redirect)>,
+    /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
+    map_may_be_old: bool,
     /// The answer to the question for the slots; empty if it could not be read.
     slots: Option<Vec<SlotRange>>,
     /// The node is of no use for a while, or refuses our new credentials.
@@ -131,7 +141,7 @@ impl Reader<'_> {
             Received::Ready => self.found.ready = true,
             Received::Reply(NodeRequest::Asking, _, _) => {}
             Received::Reply(NodeRequest::Login, value, _) => {
-                if let Value::Error(line) | Value::BulkError(line) = value {
+                if let Some(line) = value.as_error() {
                     self.found.refused = Some(ServerError::new(line));
                 }
             }
@@ -158,8 +168,7 @@ impl Reader<'_> {
                 }
             }
             Received::Reply(NodeRequest::Slots, value, _) => {
-                let ranges = self.cluster.and_then(|it| it.slots(node, value));
-                self.found.slots = Some(ranges.unwrap_or_default());
+                self.found.slots = self.cluster.map(|it| it.slots(node, value));
             }
         }
     }
@@ -167,9 +176,18 @@ impl Reader<'_> {
     /// Reads the reply to a command that was sent at `sent`; `None` if another node has to answer it.
     fn read(&mut self, command: CommandId, value: Value<'_>, sent: Instant) -> Option<Answer> {
         let (now, node) = (self.now, self.node);
-        if let Some(redirect) = self.cluster.and_then(|it| it.redirect(node, value)) {
-            self.found.redirects.push((command, redirect));
-            return None;
+        if let (Some(cluster), Some(line)) = (self.cluster, value.as_error()) {
+            if let Some(redirect) = cluster.redirect(node, line) {
+                self.found.redirects.push((command, redirect));
+                return None;
+            }
+            // `MOVED 5 :0`: the node has lost the address of the other one
+            let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
+            self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
+            if leads_nowhere {
+                let error = CommandError::NotSent(Problem::Moving);
+                return Some(Answer::none(command.operation, error));
+            }
         }
         match TimedAnswer::read(command.operation, value) {
             Ok(TimedAnswer { answer, server_us }) => {
@@ -181,7 +199,7 @@ impl Reader<'_> {
                     };
                     self.locks.handle_clock(now, node, sample);
                 }
-                if let Value::Error(line) | Value::BulkError(line) = value {
+                if let Some(line) = value.as_error() {
                     self.note_refusal(line);
                 }
                 Some(answer)
@@ -212,7 +230,7 @@ impl Reader<'_> {
             }
             return;
         }
-        let answer = if let Value::Error(line) | Value::BulkError(line) = value {
+        let answer = if let Some(line) = value.as_error() {
             self.note_refusal(line);
             // The error may be about one of the commands only. So each is sent again on its own, as if the server did not know
             // the script.

@@ -63,13 +63,14 @@ impl Cluster {
         self.endpoints.get(node.index())
     }
 
-    /// The node to ask instead, if the reply names one.
-    pub(crate) fn redirect(&self, node: NodeId, reply: Value<'_>) -> Option<Redirect> {
-        Redirect::read(reply.as_error()?, self.endpoint(node)?)
+    /// The node to ask instead, if this error names one.
+    pub(crate) fn redirect(&self, node: NodeId, error: &[u8]) -> Option<Redirect> {
+        Redirect::read(error, self.endpoint(node)?)
     }
 
-    /// Reads the slots from a reply; `None` if it can't be read.
-    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Option<Vec<SlotRange>> {
-        slots_reply::read(reply, self.endpoint(node)?)
+    /// Reads the slots from a reply.
+    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Vec<SlotRange> {
+        let asked = self.endpoint(node);
+        asked.map_or_else(Vec::new, |asked| slots_reply::read(reply, asked))
     }
 }

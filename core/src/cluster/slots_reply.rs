@@ -23,14 +23,14 @@ pub(crate) struct SlotRange {
     pub(crate) primary: Endpoint,
 }
 
-/// Reads the answer of a node that was reached at `asked`; `None` if it makes no sense. There can be at most one range for each
-/// slot.
-pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<Vec<SlotRange>> {
+/// Reads the answer of a node that was reached at `asked`. Leaves out ranges that make no sense, such as those of a primary
+/// whose address the node has lost. There can be at most one range for each slot.
+pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
     let Value::Array(entries) = reply else {
-        return None;
+        return Vec::new();
     };
     let ranges = entries.take(usize::from(HashSlot::COUNT));
-    ranges.map(|entry| range(entry, asked)).collect()
+    ranges.filter_map(|entry| range(entry, asked)).collect()
 }
 
 /// `[first, last, [host, port, ..], replica..]`
@@ -73,16 +73,16 @@ mod tests {
     use super::*;
 
     /// What is read from an answer, one word a range.
-    fn words(reply: &str) -> Option<Vec<String>> {
+    fn words(reply: &str) -> Vec<String> {
         let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         let reply = reply.replace(' ', "\r\n") + "\r\n";
         let reply = decoder.decode(reply.as_bytes()).unwrap().unwrap();
-        let ranges = read(reply.value(), &Endpoint::new("seed", 7_000))?;
+        let ranges = read(reply.value(), &Endpoint::new("seed", 7_000));
         let word = |it: &SlotRange| {
             let (first, last) = (it.first.number(), it.last.number());
             format!("{first}-{last}={}", it.primary)
         };
-        Some(ranges.iter().map(word).collect())
+        ranges.iter().map(word).collect()
     }
 
     #[test]
@@ -90,20 +90,20 @@ mod tests {
         let replicated = "*2 *4 :0 :8191 *4 $3 a.b :1 $2 id *0 *4 $3 c.d :2 $2 id *0 \
              *3 :8192 :16383 *3 $3 ::1 :3 $2 id";
         let expected = ["0-8191=a.b:1", "8192-16383=[::1]:3"];
-        assert_eq!(words(replicated).unwrap(), expected);
-        assert_eq!(words("*0").unwrap(), [""; 0]);
+        assert_eq!(words(replicated), expected);
+        assert_eq!(words("*0"), [""; 0]);
     }
 
     #[test]
     fn a_node_without_a_name_is_the_one_that_was_asked() {
         for host in ["$0 ", "$1 ?", "$-1", "_"] {
             let reply = format!("*1 *3 :5 :5 *3 {host} :9 $2 id");
-            assert_eq!(words(&reply).unwrap(), ["5-5=seed:9"], "{host}");
+            assert_eq!(words(&reply), ["5-5=seed:9"], "{host}");
         }
     }
 
     #[test]
-    fn what_cannot_be_is_no_map() {
+    fn ranges_that_make_no_sense_are_left_out() {
         for reply in [
             ":1",
             "*1 :1",
@@ -115,10 +115,10 @@ mod tests {
             "*1 *3 :0 :5 *3 $1 a :65536 $2 id",
             "*1 *3 :0 :5 *3 $1 \u{7f} +x $2 id",
             "*1 *3 :0 :5 $1 a",
-            "*2 *3 :0 :5 *3 $1 a :1 $2 id *0",
         ] {
-            assert_eq!(words(reply), None, "{reply}");
+            assert_eq!(words(reply), [""; 0], "{reply}");
         }
+        assert_eq!(words("*2 *0 *3 :0 :5 *3 $1 a :1 $2 id"), ["0-5=a:1"]);
     }
 
     #[test]
@@ -126,6 +126,6 @@ mod tests {
         let entry = |slot| format!("*3 :{slot} :{slot} *3 $1 a :{} $2 id", slot + 1);
         let entries: Vec<_> = (0..10_000).map(entry).collect();
         let reply = format!("*10000 {}", entries.join(" "));
-        assert_eq!(words(&reply).unwrap().len(), 10_000);
+        assert_eq!(words(&reply).len(), 10_000);
     }
 }

@@ -315,6 +315,64 @@ fn without_any_node_the_seeds_are_tried_again() {
     assert!(world.wants().contains(&Wants::Connect(seed)));
 }
 
+/// The only primary was reset. It still accepts connections, but only the seed leads to the new primary.
+#[test]
+fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.tell_slots("seed", &[(0, 16_383, "a")]);
+    world.connect("a");
+    assert_eq!(world.find("seed"), None);
+    world.to(1_000);
+    world.tell_slots("a", &[]);
+    assert!(world.find("seed").is_some());
+}
+
+/// The client reaches `b`, but the rest of the cluster does not, and has promoted its replica.
+#[test]
+fn a_primary_that_is_cut_off_from_its_cluster_is_left() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Forever);
+    world.sent("b");
+    world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+    tell(&mut world, 2_000, "c");
+    world.connect("c");
+    assert!(world.sent("c").contains("foo"));
+}
+
+/// Nodes report port 0 for a primary whose address they have lost, until its replica takes over.
+#[test]
+fn a_waiter_outlasts_a_primary_without_an_address() {
+    let mut world = World::new(&["a"]);
+    world.connect("a");
+    let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "")]);
+    world.client.handle_timeout(world.now);
+    world.receive("a", &map.replace("$0\r\n\r\n:1", "$0\r\n\r\n:0"));
+    assert_eq!(world.client.voters(b"bar"), Some(world.node("a").into()));
+    world.acquire("foo", Wait::Forever);
+    world.events();
+    world.sent("a");
+    world.receive("a", &format!("-MOVED {FOO} :0\r\n"));
+    assert_eq!(world.events(), []);
+    world.to(60);
+    world.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_383, "c")]);
+    world.connect("c");
+    world.to(300);
+    assert!(world.sent("c").contains("foo"));
+}
+
+#[test]
+fn a_refresh_of_zero_is_no_busy_loop() {
+    let mut config = World::config(&["a"]);
+    config.timing.refresh.first = millis(0);
+    config.timing.refresh.longest = millis(0);
+    let mut world = World::with(config, "");
+    world.connect("a");
+    world.to(0);
+    assert_eq!(world.sent("a"), SLOTS);
+    assert!(world.client.poll_timeout() > Some(world.now));
+}
+
 #[test]
 fn an_invalid_slot_map_is_ignored() {
     for map in [
@@ -836,10 +894,17 @@ fn scripts_refused_with(world: &mut World, error: &str, seconds: u64) -> usize {
     let mut scripts = 0;
     for millis in (1_000..(seconds + 1) * 1_000).step_by(10) {
         world.to(millis);
-        for command in commands(world.sent("b").as_bytes()) {
-            assert_eq!(command[0], "EVALSHA");
-            scripts += usize::from(millis >= seconds * 1_000);
-            world.receive("b", &format!("-{error}\r\n"));
+        for host in ["a", "b"] {
+            for command in commands(world.sent(host).as_bytes()) {
+                if command[0] == "CLUSTER" {
+                    let slots = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+                    world.receive(host, &slots);
+                    continue;
+                }
+                assert_eq!(command[0], "EVALSHA");
+                scripts += usize::from(millis >= seconds * 1_000);
+                world.receive(host, &format!("-{error}\r\n"));
+            }
         }
     }
     scripts

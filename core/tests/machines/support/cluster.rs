@@ -40,12 +40,12 @@ impl World {
         Self::with(Self::config(seeds), "")
     }
 
-    fn config(seeds: &[&str]) -> Config {
+    pub(crate) fn config(seeds: &[&str]) -> Config {
         let seeds = seeds.iter().map(|host| Endpoint::new(*host, 1));
         Config::of_cluster(ClusterConfig::new(seeds), CLIENT_ID, 1)
     }
 
-    fn with(mut config: Config, trial: &'static str) -> Self {
+    pub(crate) fn with(mut config: Config, trial: &'static str) -> Self {
         config.restart_check = RestartCheck::Off;
         config.fencing = Fencing::Off;
         let now = Instant::ORIGIN;
