@@ -528,8 +528,7 @@ impl Acquisition {
         if answer == Ok(AcquireReply::Granted)
             && let Some(history) = &mut self.history
         {
-            let (former, refusals) = (&mut history.former_owner, &history.refusals);
-            former.on_granted(cx.now, node, refusals);
+            history.former_owner.on_granted(cx.now, node);
             history.slow.insert(node);
         }
         match &mut self.state {
@@ -617,7 +616,7 @@ impl Acquisition {
     fn note_owner(&mut self, cx: &Context, node: NodeId, left: Duration) {
         // no owner renews a key that lasts longer than any lease, such as the mark of a finished job
         if left > cx.config.max_ttl.as_duration() {
-            return;
+            return self.history_mut().former_owner.forget(node.into());
         }
         let lease = self.request.ttl.as_duration();
         let Some(round) = self.latest_round() else {
@@ -630,7 +629,7 @@ impl Acquisition {
             round.contest.rivals.insert(node);
         }
         if !is_outdated && self.request.adopts.is_none() && self.pushed_by.contains(node) {
-            self.history_mut().former_owner.on_held(node);
+            self.history_mut().former_owner.on_held(cx.now, node, left);
         }
     }
 
@@ -800,9 +799,8 @@ impl Acquisition {
                 history.last_round = Some(round);
                 return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
             }
-        } else {
-            self.history_mut().tokens_too_low = 0;
         }
+        self.history_mut().tokens_too_low = 0;
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);

@@ -7,12 +7,11 @@
 //! the renewal finds its keys. Only afterwards does the waiter get the lock. After a real release there is no delay: on each
 //! connection, the message of the release comes before the answer to a later acquire.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::refusals::{LastRefusal, Refusals};
 use super::round::Round;
 use crate::nodes::id::{NodeId, NodeSet};
-use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
 use crate::time::Instant;
 
@@ -20,10 +19,11 @@ use crate::time::Instant;
 const MARGIN: Duration = Duration::from_millis(50);
 
 /// What a waiter knows about the owner before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FormerOwner {
-    /// Nodes where another owner had the key. They would have reported its release.
-    held_on: NodeSet,
+    /// Nodes where another owner had the key, when they said so, and how much of the lease was left. They would have reported
+    /// its release.
+    held_on: Vec<(NodeId, Instant, Duration)>,
     /// Nodes that have granted the lock without such a report.
     deleted_on: NodeSet,
     /// The former owner has noticed the loss by then.
@@ -32,33 +32,35 @@ pub(crate) struct FormerOwner {
 
 impl FormerOwner {
     pub(crate) const NONE: Self = Self {
-        held_on: NodeSet::EMPTY,
+        held_on: Vec::new(),
         deleted_on: NodeSet::EMPTY,
         notices_by: Instant::ORIGIN,
     };
 
     /// Another owner has the key on this node, and the node will report its release.
-    pub(crate) const fn on_held(&mut self, node: NodeId) {
-        self.held_on.insert(node);
+    pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
+        self.forget(node.into());
+        self.held_on.push((node, now, left));
         self.deleted_on.remove(node);
     }
 
     /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.
     ///
     /// A key that was found deleted stays so, because the message may be about our own release of a lost round.
-    pub(crate) const fn forget(&mut self, nodes: NodeSet) {
-        self.held_on = self.held_on.difference(nodes);
+    pub(crate) fn forget(&mut self, nodes: NodeSet) {
+        self.held_on.retain(|(node, ..)| !nodes.contains(*node));
     }
 
     /// A node has granted the lock, in a round that may still be lost.
-    pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId, refusals: &Refusals) {
-        // where the lease has ended, there is no release to report
-        if self.held_on.remove(node)
-            && let Some(left) = refusals.of(node).and_then(|it| running_lease(it, now))
+    pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId) {
+        // Where the lease has ended, there is no release to report. The server's clock may be faster than ours.
+        if let Some(&(_, said, left)) = self.held_on.iter().find(|(it, ..)| *it == node)
+            && said + left * 15 / 16 > now
         {
             self.deleted_on.insert(node);
             self.notices_by = self.notices_by.max(now + next_renewal_within(left));
         }
+        self.forget(node.into());
     }
 
     /// Whether a key was found deleted, and its owner may not have noticed that yet.
@@ -73,15 +75,6 @@ impl FormerOwner {
         let waits = round.decision() == Decision::Won && needs_deleted && self.notices_by > now;
         waits.then(|| self.notices_by.duration_since(now))
     }
-}
-
-/// How much of another owner's lease was left when the node refused. `None` if the lease has ended since.
-fn running_lease(refusal: &LastRefusal, now: Instant) -> Option<Duration> {
-    let Problem::Held(Some(left)) = refusal.problem else {
-        return None;
-    };
-    // the server's clock may be faster than ours
-    Some(left).filter(|left| refusal.at + *left * 15 / 16 > now)
 }
 
 /// The longest time until the owner's next renewal, given that we saw this much of its lease `left`. An owner renews after at

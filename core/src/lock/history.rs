@@ -20,7 +20,7 @@ pub(crate) struct History {
     pub(super) former_owner: FormerOwner,
     /// The highest counter that a node may have for the key, as far as this lock knows.
     pub(super) highest_counter: Option<u64>,
-    /// How many rounds in a row were lost only because the token was too low.
+    /// How many rounds since the last pause were lost only because the token was too low.
     pub(super) tokens_too_low: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
     pub(super) slow: NodeSet,

@@ -55,20 +55,18 @@ impl Acquisition {
 
     fn pause(&self, cx: &mut Context, held_on: NodeSet, reason: AcquireFailure) -> Duration {
         let retry = cx.config.timing.retry;
-        let growing = cx.random.jitter(retry.pause(self.attempt));
-        let AcquireFailure::Contended {
+        let mut pause = cx.random.jitter(retry.pause(self.attempt));
+        if let AcquireFailure::Contended {
             free_in: Some(free_in),
         } = reason
-        else {
-            return growing;
-        };
-        let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
-        let pause = if self.is_told_enough(cx, held_on) {
-            let lease = self.request.ttl.as_duration();
-            until_free.min(cx.random.jitter(look_around(free_in, lease)))
-        } else {
-            until_free.min(growing)
-        };
+        {
+            let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
+            if self.is_told_enough(cx, held_on) {
+                let lease = self.request.ttl.as_duration();
+                pause = cx.random.jitter(look_around(free_in, lease));
+            }
+            pause = pause.min(until_free);
+        }
         // a waiter renews its places in the queues by asking again
         match self.places.filter(|it| it.queue.waiter.is_some()) {
             Some(places) => pause.min(cx.random.jitter(places.queue.place / 2)),

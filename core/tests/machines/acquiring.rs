@@ -919,21 +919,45 @@ fn a_waiter_that_finds_a_deleted_key_waits_for_a_late_node() {
 /// No client renews the mark of a finished job. If an operator deletes it, the waiter gets the lock within 5 s.
 #[test]
 fn a_waiter_gets_the_lock_after_a_job_mark_is_deleted() {
+    let day = held(24 * 3_600_000);
+    // the waiter may have seen the job run
+    for first in [day.clone(), held(9_000)] {
+        let mut world = waiter_of_one_node(&first);
+        answer_next_round(&mut world, day.clone());
+        // an operator deletes the mark
+        answer_next_round(&mut world, Said::Done);
+        assert!(matches!(world.event(), Event::Acquired(_)));
+    }
+}
+
+#[test]
+fn an_error_in_between_does_not_hide_a_deleted_key() {
+    let mut world = waiter_of_one_node(&held(9_000));
+    answer_next_round(&mut world, Said::DeadlinePassed);
+    answer_next_round(&mut world, Said::Done);
+    world.no_event();
+}
+
+/// A waiter that has subscribed. The node has given this answer before and after that.
+fn waiter_of_one_node(answer: &Said) -> World {
     let mut config = config(1);
     config.max_ttl = Ttl::from_millis(10_000);
     let mut world = world_of(&config);
-    let day = held(24 * 3_600_000);
     world.acquire(Wait::Forever);
     let command = world.command(Operation::Acquire);
-    world.answer(0, &command, day.clone());
+    world.answer(0, &command, answer.clone());
     world.command(Operation::Subscribe);
     let command = world.command(Operation::Acquire);
-    world.answer(0, &command, day);
-    // an operator deletes the mark
-    assert!(asks_by(&mut world, 5_000));
-    let command = world.last.clone().unwrap();
-    world.answer(0, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    world.answer(0, &command, answer.clone());
+    world
+}
+
+/// Lets time pass until the waiter asks again, and answers.
+fn answer_next_round(world: &mut World, answer: Said) {
+    world.now = world.set.poll_timeout().unwrap();
+    world.set.handle_timeout(world.now);
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, answer);
 }
 
 #[test]

@@ -260,6 +260,11 @@ fn places_are_renewed_under_the_same_turn() {
 /// The waiter gets no messages, and its pauses are longer than a place lasts.
 #[test]
 fn a_waiter_without_messages_renews_its_places() {
+    renews_its_places(&held(LEFT));
+    renews_its_places(&Said::HeldByOther(None));
+}
+
+fn renews_its_places(answer: &Said) {
     let mut config = fair(1);
     config.fairness = Fairness::Queue { place: millis(40) };
     let mut world = World::unconnected(&config);
@@ -275,7 +280,7 @@ fn a_waiter_without_messages_renews_its_places() {
     world.acquire(Wait::Forever);
     for _ in 0..20 {
         let again = world.command(Operation::Acquire);
-        refuse(&mut world, &again, &held(LEFT));
+        refuse(&mut world, &again, answer);
         world.no_command();
         let now = world.now.as_nanos() / 1_000_000;
         world.set.handle_timeout(world.now);

@@ -217,6 +217,25 @@ fn rounds_end_even_if_every_token_is_too_low() {
     assert_eq!(failed.problems, [(node(0), Problem::TokenTooLow)]);
 }
 
+/// A client that is far from the nodes needs these rounds to get ahead of a near one.
+#[test]
+fn after_a_pause_a_waiter_may_repeat_a_round_at_once_again() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Forever);
+    for _ in 0..2 {
+        let mut rounds = 0;
+        while let Some(command) = world.poll_command() {
+            rounds += 1;
+            assert!(rounds < 100, "no end");
+            let above = command.token.unwrap().get() + 1;
+            world.answer(0, &command, Said::TokenTooLow(above));
+        }
+        assert_eq!(rounds, 9);
+        world.now = world.set.poll_timeout().unwrap();
+        world.set.handle_timeout(world.now);
+    }
+}
+
 /// A program with its own Redis client, whose nodes report no time at the start.
 #[test]
 fn without_a_clock_the_first_proposal_only_asks() {
