@@ -13,7 +13,8 @@ use core::time::Duration;
 ///
 /// * It goes on while the machine is suspended, because leases on a server go on as well. On Linux that is `CLOCK_BOOTTIME`, and
 ///   not `std::time::Instant`, which stops.
-/// * It never goes back. If it goes back by more than 100 ms, all held locks are lost at once, with
+/// * It never goes back. The client notices only a time that is more than 100 ms before that of an earlier call. Then all held
+///   locks are lost at once, with
 ///   [`LeaseLostCause::ClockWentBack`](crate::event::LeaseLostCause). The client gets no locks until the clock has passed its
 ///   highest value again. If several threads use the client, read the clock after you have locked the mutex.
 /// * It counts nanoseconds. [`since_origin`](Self::since_origin) takes a `Duration`, so that you can't confuse units. If the
