@@ -43,7 +43,8 @@ impl CoreClient {
         let mut config = cluster.config.node.clone();
         config.name = alloc::format!("{endpoint}");
         let limits = widened(self.config.limits.decoder);
-        let link = Link::new(config, limits, self.config.replication);
+        let mut link = Link::new(config, limits, self.config.replication);
+        link.session.is_cluster = true;
         place(&mut cluster.endpoints, node, endpoint);
         place(&mut self.links, node, link);
         self.connect(node);

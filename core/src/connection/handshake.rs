@@ -3,7 +3,7 @@
 //! ```text
 //! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
-//! INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT];
+//! INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
 //!   [CLIENT ID, CLIENT SETNAME], [SELECT db], SCRIPT LOAD x 7 (one write)
 //! [CLIENT KILL ID old] ────────────────────> ready
 //! ```
@@ -21,6 +21,7 @@ use bytes::BytesMut;
 use quorlock_resp::{Value, encode};
 
 use super::other_server::OtherServer;
+use crate::cluster::slots_reply;
 use crate::config::{Credentials, NodeConfig};
 use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
@@ -46,6 +47,7 @@ pub(crate) enum HandshakeStep {
     Replicas,
     Scripts,
     Select,
+    Slots,
 }
 
 /// What to do after an answer.
@@ -71,6 +73,8 @@ pub(crate) struct Identity {
 pub(crate) struct Handshake {
     pub(crate) identity: Identity,
     pub(crate) info: ServerInfo,
+    /// Whether the server must belong to a cluster, and has not said so.
+    pub(crate) must_show_slots: bool,
     /// Whether the reply to `HELLO` has called the server a replica.
     is_replica: bool,
     /// The connection before this one. Commands that it left in the buffers of the server must not be executed after those of
@@ -104,6 +108,7 @@ impl Handshake {
         Self {
             identity: Identity::default(),
             info: ServerInfo::default(),
+            must_show_slots: false,
             is_replica: false,
             previous,
             replication,
@@ -144,6 +149,8 @@ impl Handshake {
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
                 self.is_replica = field(reply, b"role").map(text) == Some(b"replica");
+                // some servers say `standalone` although they serve slots
+                self.must_show_slots &= field(reply, b"mode").map(text) == Some(b"standalone");
                 self.settle(config, true, out);
             }
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
@@ -182,6 +189,9 @@ impl Handshake {
             (_, Some(error)) if error.message().starts_with("NOAUTH") => {
                 return HandshakeProgress::Failed(error);
             }
+            (HandshakeStep::Slots, Some(error)) if error.message().contains("support disabled") => {
+                return HandshakeProgress::OtherServer(OtherServer::NoCluster);
+            }
             (HandshakeStep::InfoServer, Some(error)) => self.info.refusal = Some(error),
             (
                 HandshakeStep::ClientId
@@ -192,7 +202,8 @@ impl Handshake {
                 | HandshakeStep::RaiseScore
                 | HandshakeStep::Replicas
                 | HandshakeStep::Scripts
-                | HandshakeStep::Select,
+                | HandshakeStep::Select
+                | HandshakeStep::Slots,
                 _,
             ) => {}
         }
@@ -234,6 +245,9 @@ impl Handshake {
         if let Some(replication) = self.replication {
             let words = replication.trial();
             self.ask(out, HandshakeStep::Replicas, words);
+        }
+        if self.must_show_slots {
+            self.ask(out, HandshakeStep::Slots, &slots_reply::COMMAND);
         }
         if !resp3 {
             self.ask(out, HandshakeStep::ClientId, &[b"CLIENT", b"ID"]);

@@ -31,6 +31,8 @@ const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 pub struct Session<T> {
     config: NodeConfig,
     replication: Option<Replication>,
+    /// Whether the server must belong to a cluster.
+    pub(crate) is_cluster: bool,
     decoder: Decoder,
     handshake: Option<Handshake>,
     /// The last connection that has completed its handshake.
@@ -111,6 +113,7 @@ impl<T> Session<T> {
         Self {
             config,
             replication: None,
+            is_cluster: false,
             decoder: Decoder::new(limits),
             handshake: None,
             identity: Identity::default(),
@@ -148,8 +151,9 @@ impl<T> Session<T> {
         self.is_full = false;
         self.ready = false;
         self.answered = now;
-        let handshake =
+        let mut handshake =
             Handshake::start(self.identity, &self.config, self.replication, &mut self.out);
+        handshake.must_show_slots = self.is_cluster;
         self.handshake = Some(handshake);
         self.expect(now, Question::Handshake);
     }

@@ -13,6 +13,9 @@ pub enum OtherServer {
     /// A web server, or a load balancer for web servers.
     #[error("an HTTP server answers there: give the port of Redis or Valkey, usually 6379")]
     Http,
+    /// A server that does not belong to a cluster, for a client of a cluster. Clients would lock on different servers.
+    #[error("the server does not belong to a Redis Cluster: give it to the client as a node")]
+    NoCluster,
     /// Redis Sentinel. It knows where a primary is, and grants no locks itself.
     #[error(
         "Redis Sentinel answers there: write redis+sentinel://HOST:PORT/NAME for the primary \

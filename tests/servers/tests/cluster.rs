@@ -38,7 +38,8 @@ on_each_make!(
     a_replica_that_lags_loses_the_lock,
     only_a_replica_of_valkey_knows_that_a_key_has_moved,
     a_release_reaches_its_waiter_through_the_node_of_the_slot,
-    a_waiter_follows_the_slot
+    a_waiter_follows_the_slot,
+    servers_that_are_no_cluster_grant_nothing
 );
 
 /// Longer than a failover, on a busy machine.
@@ -456,6 +457,17 @@ fn a_waiter_follows_the_slot(plain: &Options) {
         assert!(released.elapsed() < SOON, "{:?}", released.elapsed());
         smol::block_on(guard.release());
     });
+}
+
+/// Each client would lock on the first server that it reaches.
+fn servers_that_are_no_cluster_grant_nothing(plain: &Options) {
+    let server = Server::start(plain);
+    let error = smol::block_on(client_of([&server]).lock(KEY).try_acquire()).unwrap_err();
+    let text = error.to_string();
+    assert!(
+        text.contains("does not belong to a Redis Cluster"),
+        "{text}"
+    );
 }
 
 fn is_told(plain: &Options) -> bool {
