@@ -130,6 +130,17 @@ impl NewestPrimary {
         }
     }
 
+    /// Notes that the client stays with this primary. If the sentinels were set up anew, it gets their lower epoch.
+    fn keep(&self, ours: &mut NamedPrimary) {
+        if let Some((newest, _)) = &*locked(&self.answer)
+            && newest.endpoint == ours.endpoint
+        {
+            ours.epoch = newest.epoch;
+        }
+        // a stale answer may have replaced ours while the other sentinels were silent
+        self.choose(ours);
+    }
+
     /// `None` if no sentinel has answered so far.
     fn endpoint(&self) -> Option<Endpoint> {
         Some(locked(&self.answer).as_ref()?.0.endpoint.clone())
@@ -265,8 +276,7 @@ impl PrimaryWatch {
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
             }
-            // a stale answer may have replaced ours while the other sentinels were silent
-            self.newest.choose(&self.primary);
+            self.newest.keep(&mut self.primary);
         }
         pending().await
     }
@@ -402,6 +412,24 @@ mod tests {
             let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
             assert_eq!(checked.is_ok(), counts, "after {second} s");
         }
+    }
+
+    /// The sentinels are set up anew while the client stays connected to the primary of epoch 5.
+    #[test]
+    fn a_connection_does_not_keep_an_old_epoch_alive() {
+        let (newest, start) = (NewestPrimary::default(), Instant::now());
+        let named = |port, epoch| NamedPrimary {
+            endpoint: Endpoint::new("primary", port),
+            epoch: Some(epoch),
+        };
+        let mut ours = named(1, 5);
+        for (second, epoch) in [(0, 5), (10, 0), (20, 0), (30, 0), (40, 0)] {
+            let now = start + Duration::from_secs(second);
+            assert!(newest.check(named(1, epoch), now).is_ok());
+            newest.keep(&mut ours);
+        }
+        let failover = newest.check(named(2, 1), start + Duration::from_secs(41));
+        assert!(failover.is_ok(), "{failover:?}");
     }
 
     #[test]
