@@ -12,6 +12,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Conn, Credentials, Output};
 
+use crate::address::Address;
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::sentinels::NewestPrimary;
@@ -38,8 +39,8 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// The upper limit for [`Login::renew_after`].
 const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
 
-/// Ready when the node has moved to another address.
-type Moved = BoxFuture<'static, io::Error>;
+/// The address that sentinels have named, and a future that is ready when the node has moved to another one.
+type Moved = (Address, BoxFuture<'static, io::Error>);
 
 /// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
 type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
@@ -147,7 +148,8 @@ impl Transport {
                 None => None,
             };
             let (stream, watch) = target.connect_watched(&runtime, &newest).await?;
-            let moved = watch.map(|mut watch| async move { watch.moved().await }.boxed());
+            let moved =
+                watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
             Ok((stream, moved, login))
         };
         self.state = SocketState::Connecting(Box::pin(connecting));
@@ -155,7 +157,12 @@ impl Transport {
 
     /// Starts to check whether the node answers on a second connection.
     pub(crate) fn probe(&mut self, runtime: &Arc<dyn Runtime>) {
-        let (runtime, target) = (Arc::clone(runtime), self.target.clone());
+        // sentinels may be slow, or name another server
+        let named = self.moved.as_ref().map(|(at, _)| Target::Fixed(at.clone()));
+        let (runtime, target) = (
+            Arc::clone(runtime),
+            named.unwrap_or_else(|| self.target.clone()),
+        );
         self.probing = Some(Box::pin(async move {
             let mut stream = target.connect(&runtime).await?;
             write_all(&mut *stream, Output::PROBE).await?;
@@ -266,7 +273,7 @@ impl Transport {
             // the new timer must be polled once
             cx.waker().wake_by_ref();
         }
-        if let Some(moved) = &mut self.moved
+        if let Some((_, moved)) = &mut self.moved
             && let Poll::Ready(error) = moved.as_mut().poll(cx)
         {
             self.fail(&error);

@@ -5,7 +5,6 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::*;
-use crate::address::Address;
 
 /// A peer that follows a script and then stays silent.
 #[derive(Default)]

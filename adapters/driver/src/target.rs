@@ -58,25 +58,26 @@ impl Target {
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect). If sentinels have found the node, the [`PrimaryWatch`] says when it moves.
+    /// Like [`connect`](Self::connect). If sentinels have found the node, also returns its address, and a watch that says when it
+    /// moves.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
-    ) -> io::Result<(Box<dyn Stream>, Option<PrimaryWatch>)> {
+    ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
         match self {
             Self::Fixed(address) => Ok((connect(&**runtime, address).await?, None)),
             Self::Watched(sentinels) => {
                 let mut watch = sentinels.find(runtime, newest).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
                 // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-                let connecting = pin!(connect(&**runtime, &primary));
-                let connected = match select(connecting, pin!(watch.moved())).await {
+                let connecting = connect(&**runtime, &primary);
+                let connected = match select(pin!(connecting), pin!(watch.moved())).await {
                     Either::Left((connected, _)) => connected,
                     Either::Right((moved, _)) => return Err(moved),
                 };
                 match connected {
-                    Ok(stream) => Ok((stream, Some(watch))),
+                    Ok(stream) => Ok((stream, Some((primary, watch)))),
                     Err(error) => Err(io::Error::other(format!(
                         "primary {primary}: {error} (sentinel {} has named it)",
                         watch.named_by

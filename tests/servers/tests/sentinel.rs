@@ -273,6 +273,26 @@ fn a_client_waits_a_second_for_frozen_sentinels() {
     smol::block_on(client_of(&url).ready(Duration::from_secs(3))).unwrap();
 }
 
+/// A firewall has forgotten the connection to the primary. A probe through the sentinels would always be too late.
+#[test]
+fn frozen_sentinels_do_not_delay_the_probe_of_a_silent_connection() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let firewall = Proxy::start(primary.address());
+    let port = firewall.address().port();
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {port} 2");
+    let options = plain.into_sentinel().with_line(monitor);
+    let [sentinel, frozen] = [(); 2].map(|()| Server::start_young(&options));
+    frozen.pause();
+    let (first, frozen) = (sentinel.address(), frozen.address());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={frozen}&sentinel={frozen}");
+    let client = client_of(&url);
+    smol::block_on(client.ready(PATIENCE)).unwrap();
+    firewall.forget();
+    let _guard = smol::block_on(client.lock(KEY).acquire_within(Duration::from_secs(8))).unwrap();
+}
+
 #[test]
 fn a_sentinel_that_hangs_up_is_quoted() {
     let options = Options::new().into_sentinel().with_line("maxclients 1");
