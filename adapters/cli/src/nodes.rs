@@ -72,13 +72,22 @@ impl NodeGroup {
     /// All groups.
     ///
     /// # Errors
-    /// There are no nodes, or a shard is not valid.
+    /// There are no nodes, a shard is not valid, or no node uses the TLS settings.
     pub(crate) fn all(args: &NodeArgs) -> Result<Vec<Self>, Failed> {
-        let shards = shards(args)?;
-        if shards.is_empty() {
-            return Ok(vec![Self::only(urls(&args.nodes)?)]);
+        let mut groups = shards(args)?;
+        if groups.is_empty() {
+            groups.push(Self::only(urls(&args.nodes)?));
         }
-        Ok(shards)
+        let is_plain = |url: &String| url.parse().is_ok_and(|it: NodeUrl| !it.into_config().tls);
+        if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())
+            && groups.iter().flat_map(|it| &it.urls).all(is_plain)
+        {
+            // the user expects encryption, and the first bytes would have the password
+            return Err(Failed::usage(
+                "TLS settings are given, but no URL has TLS: write rediss:// in the URLs, or leave the settings out",
+            ));
+        }
+        Ok(groups)
     }
 
     /// The nodes with the credentials and TLS settings of the command line.

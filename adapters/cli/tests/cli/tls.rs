@@ -46,6 +46,13 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
         refused.stderr
     );
     let plain = [format!("redis://127.0.0.1:{port}")];
+    let unused = outcome(quorlock_on("arm", &plain, &["--ca-file", &ca]));
+    assert_eq!(unused.code(), 64, "{}", unused.stdout);
+    assert!(
+        unused.stderr.contains("no URL has TLS"),
+        "{}",
+        unused.stderr
+    );
     let plain = outcome(quorlock_on("arm", &plain, &[]));
     assert!(plain.stdout.contains("write rediss://"), "{}", plain.stdout);
     let broken = run(&["--ca-file", &key]);
