@@ -139,6 +139,11 @@ struct Supervision {
 }
 
 impl Supervision {
+    /// Whether the keeper has let the command start. The command gets its input at that moment.
+    const fn was_started(&self) -> bool {
+        self.stdin.is_none()
+    }
+
     /// Watches until all processes have ended, or may go on without the lock.
     fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
         while self.look_at_children() {
@@ -168,7 +173,7 @@ impl Supervision {
         };
         let ended = FromKeeper::Ended(JobEnded {
             status,
-            was_started: self.stdin.is_none(),
+            was_started: self.was_started(),
             ending: self.ending,
             at: Moment::now(),
         });
@@ -289,7 +294,7 @@ impl Supervision {
                 self.stop_or_continue_quorlock(Signal::CONT);
             }
             // a command that was not started has nothing to clean up
-            if now < kill && self.stdin.is_none() {
+            if now < kill && self.was_started() {
                 self.terminate();
                 next = kill;
             } else {
