@@ -59,7 +59,8 @@ fn a_holder_in_the_minority_loses_the_lock() {
         }
         let lost = guard.lost().await;
         assert_eq!(lost.cause, LostCause::Expired);
-        assert!(Instant::now() < guard.valid_until());
+        let late = Instant::now().checked_duration_since(guard.valid_until());
+        assert_eq!(late, None, "the holder was told after the end of validity");
         let second = other.lock(KEY).ttl(LEASE).acquire_within(PATIENCE).await;
         let second = second.unwrap();
         assert!(Instant::now() > guard.valid_until());
