@@ -67,7 +67,7 @@ pub enum Mistake {
 const LEASE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_millis(2_500);
 const SHORT: Duration = Duration::from_millis(50);
-/// How long a node stays frozen if the loop gets no lock.
+/// How long a node stays frozen at most.
 const FROZEN: Duration = Duration::from_secs(4);
 /// How long a release may take on a busy machine.
 const SLACK: Duration = Duration::from_millis(500);
@@ -92,13 +92,21 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     if client(&first.owner) == client(&second.owner) {
         return Err(Mistake::SameClientId);
     }
-    try_once(&mut run, &start(3)?, SHORT, |servers| {
-        if let Some(last) = servers.last() {
-            last.freeze();
-        }
-    })?
-    .check(SHORT, Mistake::NotRenewed)?;
-    try_with_frozen_node(&mut run)?;
+    let freeze_last = |servers: &[Server]| servers.iter().skip(2).for_each(Server::freeze);
+    let servers = &start(3)?;
+    let (seen, _) = with_thaw(servers, |_until_the_end| {
+        try_once(&mut run, servers, SHORT, freeze_last)
+    });
+    seen?.check(SHORT, Mistake::NotRenewed)?;
+    let servers = &start(3)?;
+    freeze_last(servers);
+    let (seen, is_late) = with_thaw(servers, |thaw| {
+        try_once(&mut run, servers, SHORT, |_| drop(thaw))
+    });
+    if is_late {
+        return Err(Mistake::WaitsForOneNode);
+    }
+    seen?;
     try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
     let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
         thread::sleep(SHORT);
@@ -126,24 +134,17 @@ impl Seen {
     }
 }
 
-/// Runs the loop with three nodes, one of which is frozen from the start. It thaws after a while, so that a wrong loop ends too.
-fn try_with_frozen_node(run: &mut impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
-    let servers = &start(3)?;
-    servers.iter().skip(2).for_each(Server::freeze);
+/// Thaws the servers when `work` drops its sender, or after [`FROZEN`], so that a wrong loop ends too. Also returns whether it
+/// took that long.
+fn with_thaw<T>(servers: &[Server], work: impl FnOnce(mpsc::Sender<()>) -> T) -> (T, bool) {
     thread::scope(|scope| {
-        let (granted, grant) = mpsc::channel();
+        let (sender, dropped) = mpsc::channel();
         let is_late = scope.spawn(move || {
-            let is_late = grant.recv_timeout(FROZEN) == Err(RecvTimeoutError::Timeout);
+            let is_late = dropped.recv_timeout(FROZEN) == Err(RecvTimeoutError::Timeout);
             servers.iter().for_each(Server::thaw);
             is_late
         });
-        let seen = try_once(run, servers, SHORT, move |_| {
-            granted.send(()).ok();
-        });
-        if matches!(is_late.join(), Ok(true)) {
-            return Err(Mistake::WaitsForOneNode);
-        }
-        seen.map(drop)
+        (work(sender), matches!(is_late.join(), Ok(true)))
     })
 }
 
@@ -209,8 +210,13 @@ fn watch(
     };
     let since = Instant::now();
     trouble(servers);
-    while owner().is_some_and(|owner| owner == found) {
+    let mut ran_at = since;
+    // after the end of the loop, its key may have no expiry, or a task may go on renewing it
+    while owner().is_some_and(|owner| owner == found) && ran_at.elapsed() < LEASE + SLACK {
         thread::sleep(PAUSE);
+        if !done.load(Ordering::Relaxed) {
+            ran_at = Instant::now();
+        }
     }
     Some(Seen {
         owner: found,

@@ -303,3 +303,24 @@ fn a_loop_that_waits_for_all_nodes_is_noticed() {
         "{tried:?}"
     );
 }
+
+/// This loop blocks on each node after it has taken the lock. It never releases the key of its last run.
+#[test]
+fn a_loop_that_waits_for_all_releases_does_not_hang() {
+    let mut runs = 0;
+    let tried = quorlock_embedded::try_loop(|trial| {
+        runs += 1;
+        let mut first = Client::connect(*trial.nodes.first().unwrap());
+        first.call(&[b"SET", trial.key.as_bytes(), format!("{runs}-1").as_bytes()]);
+        thread::sleep(trial.hold * 4);
+        match trial.nodes.get(2) {
+            Some(frozen) => Client::connect(*frozen).call(&[b"PING"]),
+            None => first.call(&[b"DEL", trial.key.as_bytes()]),
+        };
+        Ok(())
+    });
+    assert!(
+        matches!(tried, Err(quorlock_embedded::Mistake::LateRelease(_))),
+        "{tried:?}"
+    );
+}
