@@ -31,7 +31,7 @@ pub struct ClusterView {
     leaving: BTreeMap<HashSlot, Endpoint>,
     /// Slots that are moving to this node.
     coming: BTreeSet<HashSlot>,
-    /// The cluster is down, because too few nodes can be reached. The node serves no command.
+    /// The cluster is down, because too few nodes can be reached. The node serves no key.
     down: bool,
 }
 

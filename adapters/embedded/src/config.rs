@@ -16,7 +16,8 @@ pub struct ServerConfig {
     /// node at this address, with the same clients.
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
-    /// `client|kill`. This is for tests, because managed services forbid some commands.
+    /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node read with `get`
+    /// instead of `mget`, and do not call `time`.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,
@@ -49,7 +50,7 @@ pub struct ServerLimits {
     pub arguments: usize,
     /// Bytes of one argument. More are a protocol error.
     pub bulk: usize,
-    /// Channels that one connection subscribes to.
+    /// Channels that one connection subscribes to. Their names do not count for `memory`.
     pub channels: usize,
     /// Open connections. More lead to [`TooManyConnections`](crate::TooManyConnections).
     pub connections: usize,

@@ -71,7 +71,7 @@ impl Node {
     /// The node serves the keys and channels of its own slots. It redirects others with `MOVED` to the owner of the slot. If
     /// one of its own slots is moving and the key has moved already, it redirects with `ASK`. After `ASKING`, it also serves
     /// keys of a slot that is moving to it. It refuses several keys with `TRYAGAIN` if only some have moved, and with
-    /// `CROSSSLOT` if they are in different slots. If the cluster is down, it refuses everything with `CLUSTERDOWN`.
+    /// `CROSSSLOT` if they are in different slots. If the cluster is down, it refuses all keys with `CLUSTERDOWN`.
     ///
     /// There is no `READONLY`, and there are no epochs or elections. `CLUSTER SLOTS` is the only command for administrators.
     pub fn set_cluster(&mut self, view: ClusterView) {

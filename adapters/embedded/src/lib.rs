@@ -32,6 +32,7 @@
 //!   [`let_replicas_lag`](Node::let_replicas_lag).
 //! * A node of a cluster learns the owners of the slots from its caller, by [`set_cluster`](Node::set_cluster).
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
+//! * A script may get `OOM` after its first write. So on a full node, a failed acquire may leave some of its keys.
 //! * The default [`ServerLimits`] are lower than those of a server.
 
 mod call;

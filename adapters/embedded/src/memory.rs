@@ -151,7 +151,11 @@ impl MemoryConnection {
         }
         self.output.unsplit(output);
         while let Some((subscriber, bytes)) = shared.node.poll_push() {
-            shared.told.entry(subscriber).or_default().unsplit(bytes);
+            let unread = shared.told.entry(subscriber).or_default();
+            unread.unsplit(bytes);
+            if unread.len() > shared.node.config.limits.output {
+                shared.node.disconnect(subscriber);
+            }
         }
         // a connection learns from `is_open` that it was closed
         while shared.node.poll_closed().is_some() {}

@@ -137,6 +137,19 @@ fn listening_has_its_limits() {
 }
 
 #[test]
+fn a_subscriber_in_memory_that_does_not_read_is_closed() {
+    let mut config = ServerConfig::default();
+    config.limits.output = 2 * MESSAGE.len();
+    let node = MemoryNode::new(config, ServerTime::from_micros(0));
+    let (mut subscriber, mut publisher) = (connect(&node), connect(&node));
+    said(&mut subscriber, &[b"SUBSCRIBE", b"ch"]);
+    for is_open in [true, true, false] {
+        said(&mut publisher, &[b"PUBLISH", b"ch", b"hi"]);
+        assert_eq!(subscriber.is_open(), is_open);
+    }
+}
+
+#[test]
 fn over_a_socket_a_waiting_reader_is_told() {
     let server = Server::start(ServerConfig::default(), "127.0.0.1:0").unwrap();
     let mut listener = TcpStream::connect(server.address()).unwrap();

@@ -65,17 +65,16 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
     if known.len() + new.len() > call.node.config.limits.channels {
         return Err(Failure::fixed("ERR max number of channels reached"));
     }
-    let mut answers = Vec::new();
+    let (mut answers, confirmation) = (Vec::new(), confirmer(call.session, "subscribe", scope));
     for channel in channels {
         call.node.channels.join(call.session, &channel);
-        let name = Some(channel.name);
-        answers.push(confirmation(call.session, "subscribe", scope, name));
+        answers.push(confirmation(call.session, Some(channel.name)));
     }
     Ok(Response::Sequence(answers))
 }
 
 fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
-    let confirmed = |session: &Peer, channel| confirmation(session, "unsubscribe", scope, channel);
+    let confirmed = confirmer(call.session, "unsubscribe", scope);
     let mut left: Vec<Bytes> = channels.to_vec();
     if channels.is_empty() {
         let all = call.session.channels.iter();
@@ -113,17 +112,23 @@ fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> 
 
 /// The push that ends a subscription because the slot has moved to another node.
 pub(crate) fn left(session: &Peer, channel: &Channel) -> Response {
-    let name = Some(channel.name.clone());
-    confirmation(session, "unsubscribe", Scope::Slot, name)
+    confirmer(session, "unsubscribe", Scope::Slot)(session, Some(channel.name.clone()))
 }
 
-/// The push that confirms a change of one channel. Channels of hash slots are counted separately.
-fn confirmation(session: &Peer, command: &str, scope: Scope, channel: Option<Bytes>) -> Response {
+/// Returns a function for the push that confirms a change of one channel. Channels of hash slots are counted separately.
+fn confirmer(
+    session: &Peer,
+    command: &'static str,
+    scope: Scope,
+) -> impl Fn(&Peer, Option<Bytes>) -> Response + use<> {
+    // counted only once, because a command may have many channels
     let all = session.channels.iter();
-    let listening = all.filter(|channel| channel.scope == scope).count();
-    Response::Push(vec![
-        scope.named(command),
-        channel.map_or(Response::Null, Response::Bulk),
-        listening.into(),
-    ])
+    let of_other_scope = all.filter(|channel| channel.scope != scope).count();
+    move |session, channel| {
+        Response::Push(vec![
+            scope.named(command),
+            channel.map_or(Response::Null, Response::Bulk),
+            (session.channels.len() - of_other_scope).into(),
+        ])
+    }
 }
