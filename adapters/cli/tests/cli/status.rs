@@ -248,3 +248,20 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
     assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
     assert!(!told.stderr.contains("delete it"), "{}", told.stderr);
 }
+
+/// The search for the name of the holder needs a new connection, and three round trips on it.
+#[test]
+fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
+    Connection::to(&fleet[0]).order(&["SET", "key", &owner, "PX", "60000"]);
+    let proxy = Proxy::start(fleet[0].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(400)));
+    let urls = [format!("redis://{}", proxy.address())];
+    let began = std::time::Instant::now();
+    let told = outcome(quorlock_on("status", &urls, &["--wait", "4s", "key"]));
+    assert!(told.stdout.contains("held by"), "{}", told.stdout);
+    let took = began.elapsed();
+    assert!(took < Duration::from_secs(4), "{took:?}");
+}
