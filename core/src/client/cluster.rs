@@ -44,7 +44,7 @@ impl CoreClient {
         config.name = alloc::format!("{endpoint}");
         let limits = widened(self.config.limits.decoder);
         let mut link = Link::new(config, limits, self.config.replication);
-        link.session.is_cluster = true;
+        link.session.needs.cluster = true;
         place(&mut cluster.endpoints, node, endpoint);
         place(&mut self.links, node, link);
         self.connect(node);

@@ -68,20 +68,27 @@ pub(crate) struct Identity {
     run_id: Option<RunId>,
 }
 
+/// What the client needs from a server, besides locks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Needs {
+    /// The server must belong to a cluster.
+    pub(crate) cluster: bool,
+    /// The replicas that must have each grant.
+    pub(crate) replication: Option<Replication>,
+}
+
 /// The handshake of one connection.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     pub(crate) identity: Identity,
     pub(crate) info: ServerInfo,
-    /// Whether the server must belong to a cluster, and has not said so.
-    pub(crate) must_show_slots: bool,
     /// Whether the reply to `HELLO` has called the server a replica.
     is_replica: bool,
     /// The connection before this one. Commands that it left in the buffers of the server must not be executed after those of
     /// this one.
     previous: Identity,
-    /// The replicas that must have each grant.
-    replication: Option<Replication>,
+    /// What the handshake has to check.
+    needs: Needs,
     /// The commands that are not answered yet.
     steps: VecDeque<HandshakeStep>,
     /// How many of them were written since the session last asked.
@@ -93,7 +100,7 @@ impl Handshake {
     pub(crate) fn start(
         previous: Identity,
         config: &NodeConfig,
-        replication: Option<Replication>,
+        needs: Needs,
         out: &mut BytesMut,
     ) -> Self {
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
@@ -108,10 +115,9 @@ impl Handshake {
         Self {
             identity: Identity::default(),
             info: ServerInfo::default(),
-            must_show_slots: false,
             is_replica: false,
             previous,
-            replication,
+            needs,
             steps: VecDeque::from([HandshakeStep::Hello]),
             new: 0,
         }
@@ -149,8 +155,8 @@ impl Handshake {
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
                 self.is_replica = field(reply, b"role").map(text) == Some(b"replica");
-                // some servers say `standalone` although they serve slots
-                self.must_show_slots &= field(reply, b"mode").map(text) == Some(b"standalone");
+                // some servers say `standalone` although they serve slots, so the client asks them
+                self.needs.cluster &= field(reply, b"mode").map(text) == Some(b"standalone");
                 self.settle(config, true, out);
             }
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
@@ -242,11 +248,11 @@ impl Handshake {
         // `XX`: as there is no such member, nothing is written
         let zadd: [&[u8]; 7] = [b"ZADD", COUNTERS, b"XX", b"GT", b"CH", b"0", b"-"];
         self.ask(out, HandshakeStep::RaiseScore, &zadd);
-        if let Some(replication) = self.replication {
+        if let Some(replication) = self.needs.replication {
             let words = replication.trial();
             self.ask(out, HandshakeStep::Replicas, words);
         }
-        if self.must_show_slots {
+        if self.needs.cluster {
             self.ask(out, HandshakeStep::Slots, &slots_reply::COMMAND);
         }
         if !resp3 {

@@ -14,7 +14,7 @@ use core::fmt;
 use bytes::{Buf, BytesMut};
 use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Decoder, Value};
 
-use handshake::{Handshake, HandshakeProgress, Identity};
+use handshake::{Handshake, HandshakeProgress, Identity, Needs};
 use other_server::OtherServer;
 
 use crate::config::{Credentials, NodeConfig};
@@ -30,9 +30,7 @@ const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 /// The state of one connection, from its first byte to its last.
 pub struct Session<T> {
     config: NodeConfig,
-    replication: Option<Replication>,
-    /// Whether the server must belong to a cluster.
-    pub(crate) is_cluster: bool,
+    pub(crate) needs: Needs,
     decoder: Decoder,
     handshake: Option<Handshake>,
     /// The last connection that has completed its handshake.
@@ -112,8 +110,7 @@ impl<T> Session<T> {
     pub fn new(config: NodeConfig, limits: DecodeLimits) -> Self {
         Self {
             config,
-            replication: None,
-            is_cluster: false,
+            needs: Needs::default(),
             decoder: Decoder::new(limits),
             handshake: None,
             identity: Identity::default(),
@@ -132,7 +129,7 @@ impl<T> Session<T> {
     /// In each handshake, checks whether this user can wait for these replicas; see [`ServerInfo::cannot_wait`].
     #[must_use]
     pub const fn waiting_for(mut self, replication: Option<Replication>) -> Self {
-        self.replication = replication;
+        self.needs.replication = replication;
         self
     }
 
@@ -151,9 +148,7 @@ impl<T> Session<T> {
         self.is_full = false;
         self.ready = false;
         self.answered = now;
-        let mut handshake =
-            Handshake::start(self.identity, &self.config, self.replication, &mut self.out);
-        handshake.must_show_slots = self.is_cluster;
+        let handshake = Handshake::start(self.identity, &self.config, self.needs, &mut self.out);
         self.handshake = Some(handshake);
         self.expect(now, Question::Handshake);
     }
