@@ -118,7 +118,7 @@ impl NodeStatus {
         let status = |node| {
             Some(Self {
                 name: core.name(node)?.to_owned(),
-                problem: core.problem_at(now, node),
+                problem: core.problem(now, node),
                 warning: core.warning(node),
             })
         };
@@ -224,9 +224,10 @@ pub(crate) async fn missing_connections(
 
 /// Whether one of these nodes makes its first connection.
 fn connects(core: &CoreClient, nodes: NodeSet) -> bool {
+    // the time matters only for a quarantine
     nodes
         .iter()
-        .any(|node| core.problem(node) == Some(Problem::Connecting))
+        .any(|node| core.problem(quorlock_core::Instant::ORIGIN, node) == Some(Problem::Connecting))
 }
 
 /// Waits until a change of the nodes makes `condition` false, but no longer than `span`.

@@ -180,16 +180,9 @@ impl CoreClient {
         self.locks.cx.topology.knows_all_slots()
     }
 
-    /// Why a node does not vote at present, or `None` if it votes. The rest of a quarantine counts from the last time that the
-    /// client was given.
+    /// Why a node does not vote at present, or `None` if it votes. The rest of a quarantine counts from `now`.
     #[must_use]
-    pub fn problem(&self, node: NodeId) -> Option<Problem> {
-        self.locks.problem(node)
-    }
-
-    /// Like [`problem`](Self::problem), but the rest of a quarantine counts from `now`.
-    #[must_use]
-    pub fn problem_at(&self, now: Instant, node: NodeId) -> Option<Problem> {
+    pub fn problem(&self, now: Instant, node: NodeId) -> Option<Problem> {
         self.locks.cx.nodes.problem(node, now)
     }
 

@@ -95,10 +95,10 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
         }
         wire.receive("$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-NOSCRIPT\r\n-ERR\r\n:7\r\n+OK\r\n+OK\r\n");
         wire.receive(&"-NOPERM\r\n".repeat(script::ALL.len() - 1));
-        assert!(wire.client.problem(node(0)).is_some());
+        assert!(wire.client.problem(wire.now, node(0)).is_some());
         wire.receive("-ERR unknown command\r\n");
         assert_eq!(
-            wire.client.problem(node(0)),
+            wire.client.problem(wire.now, node(0)),
             None,
             "a refused SCRIPT LOAD is no obstacle"
         );
@@ -113,7 +113,7 @@ fn a_refused_password_is_told_in_the_servers_words() {
     wire.connect();
     wire.receive(&format!("-{words}\r\n"));
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-    let problem = wire.client.problem(node(0)).unwrap();
+    let problem = wire.client.problem(wire.now, node(0)).unwrap();
     assert!(problem.is_permanent());
     assert_eq!(problem.to_string(), words);
     let events = wire.events();
@@ -128,7 +128,12 @@ fn a_database_that_is_not_there_is_an_error() {
     wire.receive(HELLO);
     wire.receive(&info(RUN));
     wire.receive("-ERR DB index is out of range\r\n");
-    assert!(wire.client.problem(node(0)).unwrap().is_permanent());
+    assert!(
+        wire.client
+            .problem(wire.now, node(0))
+            .unwrap()
+            .is_permanent()
+    );
 }
 
 #[test]
@@ -146,9 +151,9 @@ fn the_previous_connection_is_killed_only_if_the_server_did_not_restart() {
         wire.receive(&"+x\r\n".repeat(script::ALL.len()));
         let kill = "*4\r\n$6\r\nCLIENT\r\n$4\r\nKILL\r\n$2\r\nID\r\n$2\r\n42\r\n";
         assert_eq!(wire.sent(), if kills { kill } else { "" });
-        assert_eq!(wire.client.problem(node(0)).is_some(), kills);
+        assert_eq!(wire.client.problem(wire.now, node(0)).is_some(), kills);
         wire.receive(if kills { ":1\r\n" } else { "" });
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
     }
 }
 
@@ -323,7 +328,7 @@ fn replies_that_no_script_gives_end_the_connection() {
         let disconnect = Some(Output::Disconnect(wire.conn));
         assert_eq!(wire.asked(), disconnect, "{bytes}");
         assert!(matches!(
-            wire.client.problem(node(0)),
+            wire.client.problem(wire.now, node(0)),
             Some(Problem::Disconnected(_))
         ));
     }
@@ -430,7 +435,7 @@ fn a_refused_subscription_is_answered_in_its_place() {
     );
     assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
     assert_eq!(
-        wire.client.problem(node(0)),
+        wire.client.problem(wire.now, node(0)),
         None,
         "the connection still works"
     );
@@ -549,7 +554,7 @@ fn half_a_reply_ends_with_its_connection() {
     wire.sent();
     wire.receive(&info(&RUN.replace('a', "b")));
     wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
 }
 
 #[test]
@@ -586,7 +591,10 @@ fn a_failed_write_that_is_not_reported_does_not_keep_the_client_busy() {
     );
     assert!(matches!(wire.client.poll(), Output::Sleep(Some(_))));
     wire.to(wire.now + millis(1_001));
-    assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
 }
 
 #[test]
@@ -602,7 +610,7 @@ fn credentials_that_change_during_a_handshake_are_used_after_it() {
     wire.receive(HELLO);
     wire.receive(&info(RUN));
     wire.receive(&"+OK\r\n".repeat(script::ALL.len() + 1));
-    assert_eq!(wire.client.problem(node(0)), None, "ready");
+    assert_eq!(wire.client.problem(wire.now, node(0)), None, "ready");
     assert!(
         wire.sent().contains("fresh"),
         "no login with the new password"

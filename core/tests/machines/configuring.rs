@@ -109,7 +109,11 @@ fn a_line_of_an_answer_has_at_most_64_kib() {
         wire.acquire();
         wire.sent();
         wire.receive(&format!("-ERR {}\r\n", "x".repeat(length - "ERR ".len())));
-        assert_eq!(wire.client.problem(node(0)).is_some(), broken, "{length}");
+        assert_eq!(
+            wire.client.problem(wire.now, node(0)).is_some(),
+            broken,
+            "{length}"
+        );
     }
 }
 

@@ -52,7 +52,7 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
         wire.receive(HELLO);
         wire.receive(&answers);
         wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(wire.client.problem(node(0)), expected, "{accept}");
+        assert_eq!(wire.client.problem(wire.now, node(0)), expected, "{accept}");
     }
 }
 
@@ -78,7 +78,7 @@ fn another_kind_of_server_is_named() {
     ] {
         let mut wire = greeting(config(1));
         wire.receive(answer);
-        let problem = wire.client.problem(node(0)).unwrap().to_string();
+        let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
         assert!(problem.contains(words), "{problem}");
     }
 }
@@ -87,7 +87,7 @@ fn another_kind_of_server_is_named() {
 fn a_server_that_hangs_up_or_is_silent_is_explained() {
     let mut wire = greeting(config(1));
     wire.break_off("it closed the connection");
-    let problem = wire.client.problem(node(0)).unwrap().to_string();
+    let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
     assert!(
         problem.contains("without an answer (it closed the connection)"),
         "{problem}"
@@ -98,12 +98,20 @@ fn a_server_that_hangs_up_or_is_silent_is_explained() {
     with_tls.nodes[0].tls = true;
     let mut encrypted = greeting(with_tls);
     encrypted.break_off("it closed the connection");
-    let problem = encrypted.client.problem(node(0)).unwrap().to_string();
+    let problem = encrypted
+        .client
+        .problem(encrypted.now, node(0))
+        .unwrap()
+        .to_string();
     assert!(!problem.contains("rediss://"), "{problem}");
 
     let mut silent = greeting(config(1));
     silent.to(Instant::ORIGIN + Duration::from_mins(1));
-    let problem = silent.client.problem(node(0)).unwrap().to_string();
+    let problem = silent
+        .client
+        .problem(silent.now, node(0))
+        .unwrap()
+        .to_string();
     assert!(problem.contains("did not answer in time"), "{problem}");
 }
 
@@ -117,7 +125,7 @@ fn a_server_that_has_answered_before_is_not_suspected_of_tls() {
         wire.connect();
         wire
     };
-    let problem = |wire: &Wire| wire.client.problem(node(0)).unwrap().to_string();
+    let problem = |wire: &Wire| wire.client.problem(wire.now, node(0)).unwrap().to_string();
 
     let mut proxy = reconnected();
     proxy.break_off("it was reset");
@@ -141,7 +149,7 @@ fn a_missing_password_is_reported() {
         let mut wire = greeting(config(1));
         wire.receive(before);
         wire.receive(NOAUTH);
-        let problem = wire.client.problem(node(0)).unwrap();
+        let problem = wire.client.problem(wire.now, node(0)).unwrap();
         assert!(problem.is_permanent(), "{problem}");
         assert!(problem.to_string().starts_with("NOAUTH"), "{problem}");
     }
@@ -157,7 +165,12 @@ fn another_error_to_hello_is_final() {
     let mut wire = greeting(config);
     wire.receive("-WRONGPASS invalid username-password pair\r\n");
     assert_eq!(wire.sent(), "", "no AUTH behind it");
-    assert!(wire.client.problem(node(0)).unwrap().is_permanent());
+    assert!(
+        wire.client
+            .problem(wire.now, node(0))
+            .unwrap()
+            .is_permanent()
+    );
 }
 
 #[test]
@@ -249,7 +262,7 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
         let jump = if quarter == 120 { 2 } else { 0 };
         let seconds = 1_700_000_000 + quarter * 15 + jump;
         wire.receive(&format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n"));
-        let problem = wire.client.problem(node(0));
+        let problem = wire.client.problem(wire.now, node(0));
         assert_eq!(problem.is_some(), jump > 0, "{problem:?}");
     }
 }
@@ -266,7 +279,7 @@ fn a_server_that_is_busy_during_the_handshake_is_tried_again() {
     wire.sent();
     wire.receive("-BUSY Redis is busy running a script.\r\n");
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-    let problem = wire.client.problem(node(0)).unwrap();
+    let problem = wire.client.problem(wire.now, node(0)).unwrap();
     assert!(!problem.is_permanent(), "{problem}");
     wire.to(at(500));
     wire.asked_to_connect();
@@ -314,7 +327,10 @@ fn an_idle_server_is_asked_for_its_time_and_a_silent_one_is_disconnected() {
     wire.to(at(30_000));
     assert!(wire.sent().contains("TIME"));
     wire.to(at(31_000));
-    assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
     for second in 31..35 {
         wire.to(at(second * 1_000));
         assert_eq!(wire.asked(), Some(Output::Probe(wire.conn)));
@@ -379,10 +395,13 @@ fn a_stalled_node_gets_no_acquires_until_it_answers() {
     wire.to(at(500));
     wire.to(at(1_000));
     wire.to(at(1_200));
-    assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
     assert!(!wire.sent().contains(script::ACQUIRE.sha));
     wire.receive("*3\r\n:0\r\n:50\r\n:17\r\n:0\r\n");
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
     let next = wire.client.poll_timeout().unwrap();
     wire.to(next.max(wire.now));
     wire.to(at(1_900));
@@ -406,7 +425,10 @@ fn a_command_after_a_long_silence_has_the_usual_timeout() {
         wire.sent();
         wire.events();
     }
-    assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
 }
 
 /// Commands that are still open must not be overdue.
@@ -422,10 +444,17 @@ fn a_stalled_node_has_recovered_when_its_oldest_answer_is_not_overdue() {
         wire.client.acquire(wire.now, other).unwrap();
         wire.sent();
         wire.to(at(1_000));
-        assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+        assert_eq!(
+            wire.client.problem(wire.now, node(0)),
+            Some(Problem::Silent)
+        );
         wire.now = at(answered);
         wire.receive("*3\r\n:0\r\n:50\r\n:17\r\n");
-        assert_eq!(wire.client.problem(node(0)), problem, "{answered}");
+        assert_eq!(
+            wire.client.problem(wire.now, node(0)),
+            problem,
+            "{answered}"
+        );
     }
 }
 
@@ -435,13 +464,13 @@ fn a_command_that_is_not_written_is_not_overdue() {
     let mut wire = Wire::ready(config(1));
     wire.acquire();
     wire.to(at(6_001));
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
     assert!(!wire.sent().is_empty());
     wire.to(at(6_900));
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
     wire.to(at(7_500));
     assert_eq!(
-        wire.client.problem(node(0)),
+        wire.client.problem(wire.now, node(0)),
         Some(Problem::Silent),
         "open from here on"
     );
@@ -490,7 +519,7 @@ fn a_node_where_kill_is_forbidden_is_used_with_caution() {
         wire.sent();
         wire.receive(&answers);
         wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
         assert_eq!(wire.client.warning(node(0)), caution);
     }
 }
@@ -511,7 +540,7 @@ fn a_right_that_was_missing_is_noticed_while_the_server_is_up() {
         if wire.sent().contains("KILL") {
             wire.receive(":0\r\n"); // the connection before this one is closed
         }
-        assert_eq!(wire.client.problem(node(0)).is_none(), votes);
+        assert_eq!(wire.client.problem(wire.now, node(0)).is_none(), votes);
         let (ready, conn) = (wire.now, wire.conn);
         wire.to(ready + millis(1_000));
         wire.to(ready + millis(14_999));
@@ -529,9 +558,12 @@ fn a_missing_reply_is_noticed_whenever_the_command_was_sent() {
     wire.acquire();
     wire.sent();
     wire.to(at(1_399));
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
     wire.to(at(1_400));
-    assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
 }
 
 /// If a server closes each connection after the handshake, the pauses grow.
@@ -558,7 +590,7 @@ fn only_a_lasting_connection_resets_the_pauses() {
         wire.receive(&info(RUN));
         wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         wire.to(wire.now + lasted);
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.break_off("reset");
         wire.events();
         let pause = wire.client.poll_timeout().unwrap().duration_since(wire.now);
@@ -596,7 +628,7 @@ fn a_node_that_became_a_replica_is_connected_anew() {
         wire.client.acquire(wire.now, request).unwrap();
         wire.receive("-READONLY You can't write against a read only replica.\r\n");
         assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-        let problem = wire.client.problem(node(0)).unwrap();
+        let problem = wire.client.problem(wire.now, node(0)).unwrap();
         assert!(problem.to_string().starts_with("READONLY"), "{problem}");
         assert!(!problem.is_permanent());
         wire.events();
@@ -610,7 +642,7 @@ fn a_node_that_became_a_replica_is_connected_anew() {
         wire.receive(HELLO);
         wire.receive(&info("b"));
         wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.events();
         wire.sent();
     }

@@ -1042,7 +1042,7 @@ fn a_server_that_stands_still_renews_when_it_goes_on() {
     wire.to(at(1_000));
     assert!(
         wire.client
-            .problem(quorlock_core::NodeId::new(0).unwrap())
+            .problem(wire.now, quorlock_core::NodeId::new(0).unwrap())
             .is_some()
     );
     wire.events();

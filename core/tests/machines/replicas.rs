@@ -52,7 +52,7 @@ pub(crate) fn greeted(config: Config, trial: &str) -> Wire {
 /// One node, which needs one replica.
 fn one() -> Wire {
     let wire = greeted(replicated(1, Replication::new(1)), NONE_HEARD);
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
     wire
 }
 
@@ -211,7 +211,7 @@ fn an_invalid_replica_count_ends_the_connection() {
         let mut wire = one();
         attempt(&mut wire);
         wire.receive(&[DONE, count].concat());
-        let problem = wire.client.problem(node(0));
+        let problem = wire.client.problem(wire.now, node(0));
         assert!(matches!(problem, Some(Problem::Disconnected(_))), "{count}");
     }
 }
@@ -280,7 +280,7 @@ fn a_server_whose_replicas_cannot_be_waited_for_is_named() {
         "NOPERM User app has no permissions to run the 'waitaof' command",
     ] {
         let wire = greeted(replicated(1, FSYNC), &format!("-{refusal}\r\n"));
-        let problem = wire.client.problem(node(0)).unwrap();
+        let problem = wire.client.problem(wire.now, node(0)).unwrap();
         assert_eq!(problem, Problem::CannotWait(refusal.into()));
         assert!(problem.is_permanent());
         let words = format!("it can't wait for its replicas: {refusal}");
@@ -289,7 +289,7 @@ fn a_server_whose_replicas_cannot_be_waited_for_is_named() {
     // the server may be promoted, and then it has replicas
     let replica = "-ERR WAIT cannot be used with replica instances. Please also note\r\n";
     let wire = greeted(replicated(1, Replication::new(1)), replica);
-    assert_eq!(wire.client.problem(node(0)), None);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
 }
 
 #[test]
@@ -469,9 +469,12 @@ fn a_disk_that_does_not_answer_stalls_its_node() {
         wire.to(at(answered));
         wire.receive(DONE);
         assert_eq!(wire.sent(), WAITAOF);
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.to(at(silent));
-        assert_eq!(wire.client.problem(node(0)), Some(Problem::Silent));
+        assert_eq!(
+            wire.client.problem(wire.now, node(0)),
+            Some(Problem::Silent)
+        );
     }
 }
 

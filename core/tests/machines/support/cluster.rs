@@ -170,7 +170,7 @@ impl World {
         self.receive(host, &info(RUN));
         self.receive(host, self.trial);
         self.receive(host, &"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(self.client.problem(conn.node()), None);
+        assert_eq!(self.client.problem(self.now, conn.node()), None);
     }
 
     pub(crate) fn sent(&mut self, host: &str) -> String {

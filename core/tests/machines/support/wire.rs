@@ -91,7 +91,7 @@ impl Wire {
         wire.sent();
         wire.receive(info);
         wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(wire.client.problem(node(0)), None);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.events();
         wire
     }
