@@ -67,6 +67,8 @@ pub(crate) fn run_helper() -> Option<Exit> {
 pub(crate) struct Keeper {
     /// `None` after the keeper has ended.
     pid: Option<Pid>,
+    /// Processes that a script has started before it became `quorlock` by `exec`. They do not belong to the command.
+    inherited: Vec<Pid>,
     orders: OwnedWriteHalf,
     news: Lines<BufReader<OwnedReadHalf>>,
 }
@@ -80,6 +82,7 @@ impl Keeper {
         tree::check_proc()?;
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        let inherited = tree::descendants();
         let (ours, its) = UnixStream::pair()?;
         send_stdin(&ours, io::stdin().as_fd())?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
@@ -99,6 +102,7 @@ impl Keeper {
         let (news, orders) = tokio::net::UnixStream::from_std(ours)?.into_split();
         Ok(Self {
             pid: Some(Pid::from_child(&process)),
+            inherited,
             orders,
             news: BufReader::new(news).lines(),
         })
@@ -118,8 +122,8 @@ impl Keeper {
     }
 
     /// Handles `SIGCHLD`: continues a keeper that was stopped. The first process of a container also gets the orphans of
-    /// others, and must wait for them. Returns whether there are any children.
-    pub(crate) fn tend_children(&mut self) -> bool {
+    /// others, and must wait for them.
+    pub(crate) fn tend_children(&mut self) {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some((pid, status))) if self.pid == Some(pid) => {
@@ -129,9 +133,10 @@ impl Keeper {
                         self.pid = None;
                     }
                 }
-                Ok(Some(_)) => {}
-                Ok(None) => return true,
-                Err(_) => return false,
+                Ok(Some((_, status))) if status.stopped() => {}
+                // another process may get this id
+                Ok(Some((pid, _))) => self.inherited.retain(|it| *it != pid),
+                Ok(None) | Err(_) => return,
             }
         }
     }
@@ -139,8 +144,13 @@ impl Keeper {
     /// Kills the processes of the command after the keeper was killed. Reports the first one that belongs to another user.
     pub(crate) async fn kill_what_it_left(&mut self, report: &Report) {
         let mut is_reported = false;
-        while self.tend_children() {
-            if let Some(pid) = tree::kill_descendants(None)
+        loop {
+            self.tend_children();
+            let left = tree::descendants_without(&self.inherited);
+            if left.is_empty() {
+                return;
+            }
+            if let Some(pid) = tree::kill_all(left, None)
                 && !is_reported
             {
                 is_reported = true;

@@ -8,12 +8,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getpgid, getppid, kill_process, setpriority_process, wait,
 };
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::starter;
-use super::tree::{CommandState, ProcessTree, descendants};
+use super::tree::{CommandState, ProcessTree, descendants, own_group_and_session};
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
@@ -239,6 +239,10 @@ impl Supervision {
     }
 
     fn command_ended(&mut self, status: WaitStatus) {
+        if matches!(self.tree.state, CommandState::Stopped) {
+            // `quorlock` is stopped too, and must continue to release the lock
+            self.stop_or_continue_quorlock(Signal::CONT);
+        }
         self.tree.state = CommandState::Ended(status);
         if status.signaled() {
             // a signal that kills a script must also end its steps
@@ -362,22 +366,43 @@ impl Supervision {
     /// Passes on a signal that `quorlock` has received, unless the command has received it too.
     fn on_signal(&mut self, signal: Signal) {
         let got = self.got.remove(&signal.as_raw());
+        let was_sent_to_all = got.is_some_and(|at| Moment::now().since(at) <= AT_ONCE);
         if signal == Signal::CONT {
             if matches!(self.tree.state, CommandState::Stopped) {
                 self.tree.signal_all(signal);
             }
+        } else if self.has_left_job() {
+            // a keeper in the job also gets the signals of the terminal
+            let [own, _] = own_group_and_session();
+            if !was_sent_to_all || own == self.tree.terminal_job {
+                self.pass_on(signal);
+            }
         } else if let Some(witness) = &mut self.witness {
             witness.ask(signal);
-        } else if got.is_none_or(|at| Moment::now().since(at) > AT_ONCE) {
+        } else if !was_sent_to_all {
             self.pass_on(signal);
         }
+    }
+
+    /// Whether the command has left the terminal's job, as `timeout` and `setsid` do. After its end, whether all its processes
+    /// have. The signals of the terminal do not reach them.
+    fn has_left_job(&self) -> bool {
+        let job = self.tree.terminal_job;
+        let is_outside = |pid| getpgid(Some(pid)).ok() != job;
+        job.is_some()
+            && if self.tree.command_has_ended() {
+                self.left_running().into_iter().all(is_outside)
+            } else {
+                is_outside(self.tree.command)
+            }
     }
 
     fn pass_on(&self, signal: Signal) {
         match signal {
             // a terminal also sends these to all steps of a script
             Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM => {
-                self.tree.signal_group(signal);
+                let job = self.tree.terminal_job.filter(|_| !self.has_left_job());
+                self.tree.signal_group(job, signal);
             }
             _ => self.tree.signal_command(signal),
         }

@@ -92,9 +92,9 @@ impl ProcessTree {
     }
 
     /// Signals the process group of the command, as a terminal does. That includes all steps of a script and all parts of a
-    /// pipeline.
-    pub(super) fn signal_group(&self, signal: Signal) {
-        match self.terminal_job {
+    /// pipeline. `job` is that group, unless the command has its own.
+    pub(super) fn signal_group(&self, job: Option<Pid>, signal: Signal) {
+        match job {
             None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
@@ -112,7 +112,7 @@ impl ProcessTree {
     /// Signals all processes, including those in other groups and sessions.
     pub(super) fn signal_all(&self, signal: Signal) {
         if !ADOPTS {
-            return self.signal_group(signal);
+            return self.signal_group(self.terminal_job, signal);
         }
         for pid in descendants() {
             let _ = kill_process(pid, signal);
@@ -123,16 +123,15 @@ impl ProcessTree {
     /// another. Returns a process that belongs to another user and can't be killed.
     pub(super) fn kill(&self) -> Option<Pid> {
         if !ADOPTS {
-            self.signal_group(Signal::KILL);
+            self.signal_group(self.terminal_job, Signal::KILL);
             return None;
         }
-        kill_descendants(self.terminal_job)
+        kill_all(descendants(), self.terminal_job)
     }
 }
 
-/// Kills the descendants of this process. The group `shared` also contains other processes, so it is not killed as a whole.
-pub(super) fn kill_descendants(shared: Option<Pid>) -> Option<Pid> {
-    let all = descendants();
+/// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.
+pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
     let [own, _] = own_group_and_session();
     // killing whole groups takes one call for each
     let groups: BTreeSet<RawPid> = all
@@ -155,15 +154,25 @@ pub(super) fn kill_descendants(shared: Option<Pid>) -> Option<Pid> {
 
 /// All descendants of this process, parents first. Processes that start or end during the call may be missing.
 pub(super) fn descendants() -> Vec<Pid> {
+    descendants_without(&[])
+}
+
+/// Like [`descendants`], but leaves out the processes in `spared` and their descendants.
+pub(super) fn descendants_without(spared: &[Pid]) -> Vec<Pid> {
     match children(getpid()) {
         // an error for a descendant means that it has ended
-        Ok(own) => with_descendants(own, |pid| children(pid).unwrap_or_default()),
-        Err(_) => descendants_by_parent(),
+        Ok(own) => with_descendants(own, spared, |pid| children(pid).unwrap_or_default()),
+        Err(_) => descendants_by_parent(spared),
     }
 }
 
-/// Adds the children of each process in `found`, their children, and so on.
-fn with_descendants(mut found: Vec<Pid>, children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
+/// Adds the children of each process in `found`, their children, and so on. Drops those in `spared` first.
+fn with_descendants(
+    mut found: Vec<Pid>,
+    spared: &[Pid],
+    children: impl Fn(Pid) -> Vec<Pid>,
+) -> Vec<Pid> {
+    found.retain(|pid| !spared.contains(pid));
     let mut next = 0;
     while let Some(&parent) = found.get(next) {
         found.extend(children(parent));
@@ -183,8 +192,8 @@ fn children(of: Pid) -> io::Result<Vec<Pid>> {
     Ok(children)
 }
 
-/// Like [`descendants`], but reads the parent of every process of the machine.
-fn descendants_by_parent() -> Vec<Pid> {
+/// Like [`descendants_without`], but reads the parent of every process of the machine.
+fn descendants_by_parent(spared: &[Pid]) -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut by_parent: HashMap<Pid, Vec<Pid>> = HashMap::new();
@@ -194,7 +203,7 @@ fn descendants_by_parent() -> Vec<Pid> {
         }
     }
     let children = |pid| by_parent.get(&pid).cloned().unwrap_or_default();
-    with_descendants(children(getpid()), children)
+    with_descendants(children(getpid()), spared, children)
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.
@@ -253,14 +262,14 @@ mod tests {
         output.read_line(&mut line).unwrap();
         let step = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
         let expected = [Pid::from_child(&shell), step];
-        for mut found in [descendants(), descendants_by_parent()] {
+        for mut found in [descendants(), descendants_by_parent(&[])] {
             found.retain(|pid| expected.contains(pid));
             assert_eq!(found, expected);
         }
         // a low priority would delay their end on a busy machine
         let priority = || getpriority_process(Some(expected[0])).unwrap();
         let before = priority();
-        kill_descendants(None);
+        kill_all(descendants(), None);
         assert_eq!(priority(), before);
         shell.wait().unwrap();
     }

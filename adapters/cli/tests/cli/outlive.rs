@@ -102,6 +102,24 @@ fn a_keeper_that_dies_takes_the_command_along() {
     assert_empty(&fleet);
 }
 
+/// A script has started a process, and has then become `quorlock`.
+#[test]
+fn the_death_of_the_keeper_spares_the_former_children_of_quorlock() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
+    let inner = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    let outer = "sleep 30 & echo $! > sidecar; exec \"$@\"";
+    let mut command = through(&["sh", "-c", outer, "sh"], &inner);
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    let (pid, sidecar) = (marks.pid("pid"), marks.pid("sidecar"));
+    kill_process(parent(pid), Signal::KILL).unwrap();
+    assert_eq!(running.finish().code(), 137);
+    assert!(!lives(pid) && lives(sidecar));
+    kill_process(sidecar, Signal::KILL).unwrap();
+}
+
 #[test]
 fn what_a_command_leaves_running_keeps_the_lock_unless_told_otherwise() {
     let _turn = turn::take();

@@ -154,10 +154,25 @@ const TRAPS: &str = "for name in HUP INT QUIT TERM USR1; do trap \"echo $name >>
 
 #[test]
 fn each_signal_comes_once() {
+    check_signals("sh start\n", &[]);
+}
+
+/// `timeout` leaves the job too. With `exec`, `quorlock` leads the session, as with `ssh -t`.
+#[test]
+fn each_signal_reaches_a_command_that_has_left_the_job() {
+    check_signals("sh start\n", &["setsid"]);
+    check_signals("set +m; exec sh start\n", &["setsid"]);
+}
+
+/// Types `start`, and runs a script through `wrapper`.
+fn check_signals(start: &str, wrapper: &[&str]) {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let shell = Shell::start(Marks::new());
-    let quorlock = shell.run(&fleet[0], &[], TRAPS);
+    shell.prepare(&fleet[0], &[], &[wrapper, &["sh", "-c", TRAPS]].concat());
+    shell.press(start);
+    shell.marks().wait_for("ready");
+    let quorlock = shell.marks().pid("quorlock");
     // the shell gives each job its own process group
     let sent: [(&str, &dyn Fn()); 7] = [
         ("INT", &|| shell.press("\x03")),
@@ -324,4 +339,20 @@ fn the_helpers_have_the_names_that_the_docs_give() {
     shell.press("sh start\n");
     let names = shell.marks().wait_for("names");
     assert_eq!(names, "lock-keeper\nlock-witness\nsh\n");
+}
+
+/// The keeper has stopped `quorlock` together with the command.
+#[test]
+fn the_lock_is_released_if_a_stopped_command_is_killed() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let script = "echo $$ > part; mv part ready; kill -STOP $$";
+    let quorlock = shell.run(&fleet[0], &[], script);
+    wait_until("quorlock to stop", || {
+        (state(quorlock) == 'T').then_some(())
+    });
+    kill_process(shell.marks().pid("ready"), Signal::KILL).unwrap();
+    wait_for_death(quorlock);
+    assert_eq!(pttl(&fleet[0], "key"), -2);
 }
