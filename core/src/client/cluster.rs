@@ -135,7 +135,12 @@ impl CoreClient {
         }
         let mut map = SlotMap::new();
         for range in ranges {
-            if let Some(node) = self.find(range.primary) {
+            let primary = match range.primary {
+                Some(endpoint) => self.find(endpoint),
+                // the client may still reach that primary
+                None => self.locks.cx.topology.owner(range.first),
+            };
+            if let Some(node) = primary {
                 map.assign(range.first, range.last, node);
             }
         }

@@ -58,11 +58,9 @@ impl CoreClient {
             link.ask_for_replicas(now, &self.replicas);
         }
         let recovered = link.has_recovered(now, &self.config.timing);
-        if let Some(error) = found.unexpected {
-            self.cut(
-                node,
-                Problem::Disconnected(alloc::format!("{error}").into()),
-            );
+        if let Some(problem) = found.out_of_step {
+            self.drop_requests(node, found.ignored.into_iter());
+            self.cut(node, problem);
         } else if let Err(error) = result {
             self.cut(node, problem_of(error));
         } else if let Some(error) = found.refused {
@@ -126,10 +124,21 @@ struct Found {
     map_may_be_old: bool,
     /// The answer to the question for the slots; empty if it could not be read.
     slots: Option<Vec<SlotRange>>,
-    /// The node is of no use for a while, or refuses our new credentials.
+    /// The node is of no use for a while.
     refused: Option<ServerError>,
-    /// The connection can't be trusted.
-    unexpected: Option<UnexpectedReply>,
+    /// Why later replies on this connection may belong to other commands.
+    out_of_step: Option<Problem>,
+    /// The requests of those replies. They count as lost with the connection.
+    ignored: Vec<NodeRequest>,
+}
+
+impl Found {
+    /// Notes a reply that does not fit its command, and returns the answer for that command.
+    fn unexpected(&mut self, operation: Operation) -> Answer {
+        let reason = alloc::format!("{}", UnexpectedReply { operation });
+        self.out_of_step = Some(Problem::Disconnected(reason.into()));
+        Answer::none(operation, CommandError::ConnectionLost)
+    }
 }
 
 impl Reader<'_> {
@@ -139,11 +148,16 @@ impl Reader<'_> {
             Received::ChannelEnded(channel) => self.locks.handle_channel_end(now, node, channel),
             Received::Message(channel, text) => self.locks.handle_message(now, node, channel, text),
             Received::Ready => self.found.ready = true,
-            Received::Reply(NodeRequest::Asking, _, _) => {}
+            Received::Reply(request, _, _) if self.found.out_of_step.is_some() => {
+                self.found.ignored.push(request);
+            }
+            Received::Reply(NodeRequest::Asking, _, _)
+            | Received::Reply(NodeRequest::Login, Value::Simple(b"OK"), _) => {}
             Received::Reply(NodeRequest::Login, value, _) => {
-                if let Some(line) = value.as_error() {
-                    self.found.refused = Some(ServerError::new(line));
-                }
+                self.found.out_of_step = Some(match value.as_error() {
+                    Some(line) => Problem::Server(ServerError::new(line)),
+                    None => Problem::Disconnected("it refuses the new credentials".into()),
+                });
             }
             Received::Reply(NodeRequest::Lock(command), value, sent) => {
                 if let Some(answer) = self.read(command, value, sent) {
@@ -185,8 +199,11 @@ impl Reader<'_> {
             let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
             if leads_nowhere {
-                let error = CommandError::NotSent(Problem::Moving);
-                return Some(Answer::none(command.operation, error));
+                let error = ServerError::new(b"TRYAGAIN the node has no address for this slot");
+                return Some(Answer::none(
+                    command.operation,
+                    CommandError::Refused(error),
+                ));
             }
         }
         match TimedAnswer::read(command.operation, value) {
@@ -204,13 +221,7 @@ impl Reader<'_> {
                 }
                 Some(answer)
             }
-            Err(error) => {
-                self.found.unexpected = Some(error);
-                Some(Answer::none(
-                    command.operation,
-                    CommandError::ConnectionLost,
-                ))
-            }
+            Err(UnexpectedReply { operation }) => Some(self.found.unexpected(operation)),
         }
     }
 
@@ -234,7 +245,7 @@ impl Reader<'_> {
             self.note_refusal(line);
             // The error may be about one of the commands only. So each is sent again on its own, as if the server did not know
             // the script.
-            let error = CommandError::Refused(ServerError::new(b"NOSCRIPT"));
+            let error = CommandError::Refused(ServerError::new(line).into_no_script());
             Answer::none(operation, error)
         } else if let Value::Integer(raised) = value
             && operation == Operation::Count
@@ -244,8 +255,7 @@ impl Reader<'_> {
         } else if operation == Operation::Release && value == Value::Integer(1) {
             Answer::Release(Ok(ReleaseReply::Released))
         } else {
-            self.found.unexpected = Some(UnexpectedReply { operation });
-            Answer::none(operation, CommandError::ConnectionLost)
+            self.found.unexpected(operation)
         };
         let count = count.min(self.joined.len());
         for command in self.joined.drain(..count) {
@@ -274,8 +284,7 @@ impl Reader<'_> {
             let answer = if let Some(got) = replication.count(value) {
                 replication.judge(answer, got)
             } else {
-                self.found.unexpected = Some(UnexpectedReply { operation });
-                Answer::none(operation, CommandError::ConnectionLost)
+                self.found.unexpected(operation)
             };
             self.locks
                 .handle_answer(self.now, self.node, command, answer);

@@ -249,6 +249,9 @@ impl CoreClient {
             self.scratch.clear();
             credentials.encode(&mut self.scratch);
             link.session.send(now, NodeRequest::Login, &self.scratch);
+            // A server may not answer a wrong `AUTH` at all (redis #15640). Then this reply takes its place, and it is never `OK`.
+            link.session
+                .send(now, NodeRequest::Lock(CommandId::CLOCK), TIME);
             // `Debug` must not show the password
             self.scratch.clear();
             link.session.set_credentials(credentials);

@@ -20,17 +20,19 @@ pub(crate) struct SlotRange {
     pub(crate) first: HashSlot,
     /// Part of the range.
     pub(crate) last: HashSlot,
-    pub(crate) primary: Endpoint,
+    /// `None` if the node has lost its address.
+    pub(crate) primary: Option<Endpoint>,
 }
 
-/// Reads the answer of a node that was reached at `asked`. Leaves out ranges that make no sense, such as those of a primary
-/// whose address the node has lost. There can be at most one range for each slot.
+/// Reads the answer of a node that was reached at `asked`. It has no ranges if it makes no sense.
+/// There can be at most one range for each slot.
 pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
     let Value::Array(entries) = reply else {
         return Vec::new();
     };
     let ranges = entries.take(usize::from(HashSlot::COUNT));
-    ranges.filter_map(|entry| range(entry, asked)).collect()
+    let ranges: Option<_> = ranges.map(|entry| range(entry, asked)).collect();
+    ranges.unwrap_or_default()
 }
 
 /// `[first, last, [host, port, ..], replica..]`
@@ -50,7 +52,7 @@ fn range(entry: Value<'_>, asked: &Endpoint) -> Option<SlotRange> {
         (host == Value::Null).then_some("")?
     };
     let port = u16::try_from(integer(primary.next()?)?).ok()?;
-    let primary = Endpoint::told(host, port, asked)?;
+    let primary = Endpoint::told(host, port, asked);
     (first <= last).then_some(SlotRange {
         first,
         last,
@@ -80,7 +82,8 @@ mod tests {
         let ranges = read(reply.value(), &Endpoint::new("seed", 7_000));
         let word = |it: &SlotRange| {
             let (first, last) = (it.first.number(), it.last.number());
-            format!("{first}-{last}={}", it.primary)
+            let primary = it.primary.as_ref().map(|it| format!("{it}"));
+            format!("{first}-{last}={}", primary.unwrap_or_default())
         };
         ranges.iter().map(word).collect()
     }
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_make_no_sense_are_left_out() {
+    fn what_cannot_be_is_no_map() {
         for reply in [
             ":1",
             "*1 :1",
@@ -111,14 +114,13 @@ mod tests {
             "*1 *3 :0 :16384 *3 $1 a :1 $2 id",
             "*1 *3 :-1 :5 *3 $1 a :1 $2 id",
             "*1 *3 :6 :5 *3 $1 a :1 $2 id",
-            "*1 *3 :0 :5 *3 $1 a :0 $2 id",
             "*1 *3 :0 :5 *3 $1 a :65536 $2 id",
             "*1 *3 :0 :5 *3 $1 \u{7f} +x $2 id",
             "*1 *3 :0 :5 $1 a",
+            "*2 *3 :0 :5 *3 $1 a :1 $2 id *0",
         ] {
             assert_eq!(words(reply), [""; 0], "{reply}");
         }
-        assert_eq!(words("*2 *0 *3 :0 :5 *3 $1 a :1 $2 id"), ["0-5=a:1"]);
     }
 
     #[test]

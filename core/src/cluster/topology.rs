@@ -26,6 +26,14 @@ impl Topology {
         }
     }
 
+    /// The node that has a slot, if it is known.
+    pub(crate) fn owner(&self, slot: HashSlot) -> Option<NodeId> {
+        match self {
+            Self::Cluster(map) => map.owner(slot),
+            Self::Whole(_) => None,
+        }
+    }
+
     /// Whether the owner of each slot is known.
     pub(crate) fn knows_all_slots(&self) -> bool {
         match self {

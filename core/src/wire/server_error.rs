@@ -113,6 +113,15 @@ impl ServerError {
         classify(self.message.as_bytes()).is_none()
     }
 
+    /// An error that makes the client send the command again, with the text of its script. An unknown error stays unknown.
+    pub(crate) fn into_no_script(self) -> Self {
+        if !self.is_unknown() {
+            return Self::new(b"NOSCRIPT");
+        }
+        let kind = ErrorKind::NoScript;
+        Self { kind, ..self }
+    }
+
     /// The words of the server, at most 256 bytes.
     #[must_use]
     pub fn message(&self) -> &str {

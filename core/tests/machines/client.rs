@@ -237,6 +237,63 @@ fn after_an_error_several_releases_are_repeated_one_by_one() {
     assert!(verdicts.contains(&Verdict::Verified), "{verdicts:?}");
 }
 
+/// A proxy may have passed the call on before it failed.
+#[test]
+fn after_an_unknown_error_missing_keys_are_no_loss() {
+    let (mut wire, _) = two_released();
+    wire.receive("-ERR upstream failure\r\n");
+    wire.sent();
+    wire.receive(&"*1\r\n:0\r\n".repeat(2));
+    let verdicts = verdicts(&wire.events());
+    assert_eq!(verdicts.len(), 2);
+    assert!(!verdicts.contains(&Verdict::ExpiredEarlier), "{verdicts:?}");
+}
+
+/// Redis 7.2 and later do not answer a wrong `AUTH` while other replies wait to be sent. Then each later reply is one too early.
+#[test]
+fn a_login_without_an_answer_shifts_no_grant() {
+    for login in ["", "-WRONGPASS\r\n", "+OK\r\n"] {
+        let mut wire = Wire::ready(config(1));
+        let credentials = with_password(None).nodes[0].credentials.clone().unwrap();
+        wire.client.set_credentials(wire.now, node(0), credentials);
+        let [.., free] = ["held", "held too", "free"].map(|key| {
+            let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
+            wire.client.acquire(wire.now, request).unwrap()
+        });
+        let reply = |command: &Vec<String>| match (&*command[0], command.contains(&"free".into())) {
+            ("AUTH", _) => login,
+            ("TIME", _) => "*2\r\n$1\r\n1\r\n$1\r\n0\r\n",
+            ("EVALSHA", true) => "*3\r\n:1\r\n:0\r\n:1\r\n",
+            ("EVALSHA", false) => "*3\r\n:0\r\n:900\r\n:1\r\n",
+            _ => panic!("{command:?}"),
+        };
+        let replies: String = commands(wire.sent().as_bytes()).iter().map(reply).collect();
+        wire.receive(&replies);
+        let is_accepted = login == "+OK\r\n";
+        let granted = wire.events().into_iter().filter_map(|event| match event {
+            Event::Acquired(acquired) => Some(acquired.lock),
+            _ => None,
+        });
+        let expected = Vec::from_iter(is_accepted.then_some(free));
+        assert_eq!(granted.collect::<Vec<_>>(), expected, "{login:?}");
+        assert_eq!(wire.asked().is_none(), is_accepted, "{login:?}");
+    }
+}
+
+#[test]
+fn no_reply_counts_after_an_unexpected_one() {
+    let mut wire = Wire::ready(config(1));
+    for key in ["a", "b"] {
+        let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    wire.sent();
+    wire.receive(":7\r\n*3\r\n:1\r\n:0\r\n:1\r\n");
+    let events = wire.events();
+    let is_grant = |event: &Event| matches!(event, Event::Acquired(_));
+    assert!(!events.iter().any(is_grant), "{events:?}");
+}
+
 #[test]
 fn too_few_answers_to_several_releases_end_the_connection() {
     let (mut wire, _) = two_released();

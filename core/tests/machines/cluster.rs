@@ -361,6 +361,32 @@ fn a_waiter_outlasts_a_primary_without_an_address() {
     assert!(world.sent("c").contains("foo"));
 }
 
+/// Only `a` has lost the address of `b`.
+#[test]
+fn a_primary_stays_if_another_node_has_no_address_for_it() {
+    let mut world = World::halves();
+    let b = world.node("b");
+    want_map(&mut world);
+    world.to(1_200);
+    assert_eq!(world.asker(), Some("a"));
+    let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "")]);
+    world.receive("a", &map.replace("$0\r\n\r\n:1", "$0\r\n\r\n:0"));
+    assert_eq!(world.client.voters(b"foo"), Some(b.into()));
+}
+
+#[test]
+fn a_release_is_repeated_after_a_redirect_without_an_address() {
+    let mut world = World::halves();
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", DONE);
+    world.client.release(world.now, lock).unwrap();
+    world.sent("b");
+    world.receive("b", &format!("-ASK {FOO} :0\r\n"));
+    world.to(1_900);
+    assert!(world.sent("b").contains("foo"));
+}
+
 #[test]
 fn a_refresh_of_zero_is_no_busy_loop() {
     let mut config = World::config(&["a"]);
