@@ -36,7 +36,7 @@ pub enum QuarantineCause {
     ClockJumped(Duration),
     /// It is not armed for this incarnation of its server. It was restarted, flushed or promoted, or was never armed.
     NotArmed,
-    /// Another server was at its address until this long ago. Locks that the other server has granted may still be held. Only
+    /// Another server was at its address this long ago. Locks that the other server has granted may still be held. Only
     /// with [`RestartCheck::Strict`].
     Replaced(Duration),
     /// The server was started this long ago.
@@ -79,7 +79,7 @@ impl fmt::Display for QuarantineCause {
             }
             Self::Replaced(ago) => write!(
                 f,
-                "another server was at its address until {} s ago",
+                "another server was at its address {} s ago",
                 ago.as_secs()
             ),
             Self::Restarted(uptime) => {

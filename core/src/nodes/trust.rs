@@ -62,9 +62,10 @@ impl Nodes {
         put(&mut self.plain, node, is_plain && can_take);
         let replaced = self.begin_incarnation(node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
-            // locks that the former server has granted may still be held, and the new one does not know them
+            // Locks that the former server has granted may still be held, and the new one does not know them. Other
+            // clients may have used that server until now.
             let cause = QuarantineCause::Replaced(now.duration_since(ended));
-            self.keep_out(node, cause, ended + longest_lease(config));
+            self.keep_out(node, cause, now + longest_lease(config));
         }
         self.timers.set(node.index(), Instant::NEVER);
         if let Some(sample) = info.clock {

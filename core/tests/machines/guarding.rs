@@ -331,8 +331,9 @@ fn a_server_that_was_armed_elsewhere_waits_for_the_leases_of_the_one_before() {
     connect(&mut world, b'b');
     let waits = quarantine(&world, 0);
     assert_eq!(waits.cause, QuarantineCause::Replaced(millis(10_000)));
-    assert_eq!(waits.left, millis(30_302 - 10_000));
-    run_to(&mut world, 50_000 + 30_302);
+    // other clients may have reached the former server until now
+    assert_eq!(waits.left, millis(30_302));
+    run_to(&mut world, 60_000 + 30_302);
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, Said::Done);
     assert_eq!(world.set.problem(node(0)), None);
