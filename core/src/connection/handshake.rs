@@ -195,7 +195,7 @@ impl Handshake {
             (_, Some(error)) if error.message().starts_with("NOAUTH") => {
                 return HandshakeProgress::Failed(error);
             }
-            (HandshakeStep::Slots, Some(error)) if error.message().contains("support disabled") => {
+            (HandshakeStep::Slots, Some(_)) if !self.info.in_cluster => {
                 return HandshakeProgress::OtherServer(OtherServer::NoCluster);
             }
             (HandshakeStep::InfoServer, Some(error)) => self.info.refusal = Some(error),

@@ -23,8 +23,8 @@ use crate::time::Instant;
 use crate::wire::replication::Replication;
 use crate::wire::server_error::ServerError;
 
-/// Follows each `SUNSUBSCRIBE`, whose own answer can't be recognised: if the slot has just left, the server sends the same push
-/// unasked, and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
+/// Marks the end of the answer to an unsubscribe. If a slot has just left, the server sends the push of `SUNSUBSCRIBE` unasked,
+/// and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
 const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 
 /// The state of one connection, from its first byte to its last.

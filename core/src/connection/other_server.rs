@@ -14,7 +14,9 @@ pub enum OtherServer {
     #[error("an HTTP server answers there: give the port of Redis or Valkey, usually 6379")]
     Http,
     /// A server that does not belong to a cluster, for a client of a cluster. Clients would lock on different servers.
-    #[error("the server does not belong to a Redis Cluster: give it to the client as a node")]
+    #[error(
+        "the server does not belong to a Redis Cluster: leave out --cluster, or set `nodes` instead of `cluster`"
+    )]
     NoCluster,
     /// Redis Sentinel. It knows where a primary is, and grants no locks itself.
     #[error(

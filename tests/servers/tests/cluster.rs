@@ -462,7 +462,13 @@ fn a_waiter_follows_the_slot(plain: &Options) {
 /// Each client would lock on the first server that it reaches.
 fn servers_that_are_no_cluster_grant_nothing(plain: &Options) {
     let server = Server::start(plain);
-    let error = smol::block_on(client_of([&server]).lock(KEY).try_acquire()).unwrap_err();
+    is_refused_as_no_cluster(&server);
+    Connection::to(&server).order(&["ACL", "SETUSER", "default", "-cluster"]);
+    is_refused_as_no_cluster(&server);
+}
+
+fn is_refused_as_no_cluster(server: &Server) {
+    let error = smol::block_on(client_of([server]).lock(KEY).try_acquire()).unwrap_err();
     let text = error.to_string();
     assert!(
         text.contains("does not belong to a Redis Cluster"),
