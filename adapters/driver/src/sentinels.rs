@@ -135,7 +135,7 @@ impl NewestPrimary {
         if let Some((newest, _)) = &*locked(&self.answer)
             && newest.endpoint == ours.endpoint
         {
-            ours.epoch = newest.epoch;
+            ours.epoch = ours.epoch.min(newest.epoch);
         }
         // a stale answer may have replaced ours while the other sentinels were silent
         self.choose(ours);
