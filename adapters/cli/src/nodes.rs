@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
-use quorlock_tokio::{Credentials, Keys, NodeUrl, Tls, TlsError};
+use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError};
 
 use crate::args::NodeArgs;
 use crate::exit::Failed;
@@ -78,13 +78,18 @@ impl NodeGroup {
         if groups.is_empty() {
             groups.push(Self::only(urls(&args.nodes)?));
         }
-        let is_plain = |url: &String| url.parse().is_ok_and(|it: NodeUrl| !it.into_config().tls);
+        let is_plain = |url: &String| {
+            let is_tcp = |it: &Target| !matches!(it, Target::Fixed(Address::Unix(_)));
+            url.parse()
+                .is_ok_and(|it: NodeUrl| is_tcp(it.target()) && !it.into_config().tls)
+        };
         if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())
             && groups.iter().flat_map(|it| &it.urls).all(is_plain)
         {
             // the user expects encryption, and the first bytes would have the password
             return Err(Failed::usage(
-                "TLS settings are given, but no URL has TLS: write rediss:// in the URLs, or leave the settings out",
+                "no URL has TLS: write rediss:// in the URLs, or leave out --ca-file, --cert-file and --server-name, \
+                 and unset their QUORLOCK_ variables",
             ));
         }
         Ok(groups)
