@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpgid, getppid, kill_process, setpriority_process, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
 };
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
@@ -164,7 +164,7 @@ impl Supervision {
                 .map(Witness::answers)
                 .unwrap_or_default()
             {
-                self.pass_on(signal);
+                self.tree.pass_on(signal);
             }
         }
         let status = match self.tree.state {
@@ -371,40 +371,16 @@ impl Supervision {
             if matches!(self.tree.state, CommandState::Stopped) {
                 self.tree.signal_all(signal);
             }
-        } else if self.has_left_job() {
-            // a keeper in the job also gets the signals of the terminal
-            let [own, _] = own_group_and_session();
-            if !was_sent_to_all || own == self.tree.terminal_job {
-                self.pass_on(signal);
-            }
-        } else if let Some(witness) = &mut self.witness {
+            return;
+        }
+        // a keeper in the job also gets the signals of the terminal
+        if !was_sent_to_all || own_group_and_session()[0] == self.tree.terminal_job {
+            self.tree.signal_outside_job(signal);
+        }
+        if let Some(witness) = &mut self.witness {
             witness.ask(signal);
         } else if !was_sent_to_all {
-            self.pass_on(signal);
-        }
-    }
-
-    /// Whether the command has left the terminal's job, as `timeout` and `setsid` do. After its end, whether all its processes
-    /// have. The signals of the terminal do not reach them.
-    fn has_left_job(&self) -> bool {
-        let job = self.tree.terminal_job;
-        let is_outside = |pid| getpgid(Some(pid)).ok() != job;
-        job.is_some()
-            && if self.tree.command_has_ended() {
-                self.left_running().into_iter().all(is_outside)
-            } else {
-                is_outside(self.tree.command)
-            }
-    }
-
-    fn pass_on(&self, signal: Signal) {
-        match signal {
-            // a terminal also sends these to all steps of a script
-            Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM => {
-                let job = self.tree.terminal_job.filter(|_| !self.has_left_job());
-                self.tree.signal_group(job, signal);
-            }
-            _ => self.tree.signal_command(signal),
+            self.tree.pass_on(signal);
         }
     }
 

@@ -85,16 +85,44 @@ impl ProcessTree {
         matches!(self.state, CommandState::Ended(_))
     }
 
-    pub(super) fn signal_command(&self, signal: Signal) {
+    /// Passes a signal on, except to processes that have left the terminal's job.
+    pub(super) fn pass_on(&self, signal: Signal) {
+        if is_for_all_steps(signal) {
+            self.signal_group(signal);
+        } else if !self.outside_job().contains(&self.command) {
+            self.signal_command(signal);
+        }
+    }
+
+    /// Passes a signal on to the processes that have left the terminal's job. The terminal does not reach them.
+    pub(super) fn signal_outside_job(&self, signal: Signal) {
+        for pid in self.outside_job() {
+            if is_for_all_steps(signal) || pid == self.command {
+                let _ = kill_process(pid, signal);
+            }
+        }
+    }
+
+    /// The group of a command that has left the terminal's job, as `timeout` and `setsid` do. After the end of the command, all
+    /// its processes outside the job.
+    fn outside_job(&self) -> Vec<Pid> {
+        let group = |pid| getpgid(Some(pid)).ok();
+        let mut found = self.terminal_job.map_or_else(Vec::new, |_| descendants());
+        found.retain(|pid| group(*pid) != self.terminal_job);
+        found.retain(|pid| self.command_has_ended() || group(*pid) == group(self.command));
+        found
+    }
+
+    fn signal_command(&self, signal: Signal) {
         if !self.command_has_ended() {
             let _ = kill_process(self.command, signal);
         }
     }
 
     /// Signals the process group of the command, as a terminal does. That includes all steps of a script and all parts of a
-    /// pipeline. `job` is that group, unless the command has its own.
-    pub(super) fn signal_group(&self, job: Option<Pid>, signal: Signal) {
-        match job {
+    /// pipeline.
+    fn signal_group(&self, signal: Signal) {
+        match self.terminal_job {
             None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
@@ -112,7 +140,7 @@ impl ProcessTree {
     /// Signals all processes, including those in other groups and sessions.
     pub(super) fn signal_all(&self, signal: Signal) {
         if !ADOPTS {
-            return self.signal_group(self.terminal_job, signal);
+            return self.signal_group(signal);
         }
         for pid in descendants() {
             let _ = kill_process(pid, signal);
@@ -123,11 +151,16 @@ impl ProcessTree {
     /// another. Returns a process that belongs to another user and can't be killed.
     pub(super) fn kill(&self) -> Option<Pid> {
         if !ADOPTS {
-            self.signal_group(self.terminal_job, Signal::KILL);
+            self.signal_group(Signal::KILL);
             return None;
         }
         kill_all(descendants(), self.terminal_job)
     }
+}
+
+/// Whether a terminal sends this signal to all steps of a script.
+fn is_for_all_steps(signal: Signal) -> bool {
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
 }
 
 /// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.

@@ -356,3 +356,15 @@ fn the_lock_is_released_if_a_stopped_command_is_killed() {
     wait_for_death(quorlock);
     assert_eq!(pttl(&fleet[0], "key"), -2);
 }
+
+#[test]
+fn a_signal_reaches_steps_inside_and_outside_the_job() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let outside = "trap 'exit 0' TERM; touch ready; while [ -e ready ]; do sleep 0.02; done";
+    let script = format!("sleep 100 & exec setsid sh -c \"{outside}\"");
+    let quorlock = shell.run(&fleet[0], &[], &script);
+    kill_process(quorlock, Signal::TERM).unwrap();
+    wait_for_death(quorlock);
+}
