@@ -78,13 +78,14 @@ impl NodeGroup {
         if groups.is_empty() {
             groups.push(Self::only(urls(&args.nodes)?));
         }
-        let is_plain = |url: &String| {
-            let is_tcp = |it: &Target| !matches!(it, Target::Fixed(Address::Unix(_)));
-            url.parse()
-                .is_ok_and(|it: NodeUrl| is_tcp(it.target()) && !it.into_config().tls)
-        };
+        let urls = groups.iter().flat_map(|it| &it.urls);
+        let over_tcp: Vec<NodeUrl> = urls
+            .filter_map(|url| url.parse().ok())
+            .filter(|it: &NodeUrl| !matches!(it.target(), Target::Fixed(Address::Unix(_))))
+            .collect();
         if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())
-            && groups.iter().flat_map(|it| &it.urls).all(is_plain)
+            && !over_tcp.is_empty()
+            && over_tcp.into_iter().all(|it| !it.into_config().tls)
         {
             // the user expects encryption, and the first bytes would have the password
             return Err(Failed::usage(

@@ -46,7 +46,8 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
         refused.stderr
     );
     let plain = [format!("redis://127.0.0.1:{port}")];
-    let unused = outcome(quorlock_on("arm", &plain, &["--ca-file", &ca]));
+    let options = ["--ca-file", &ca, "--node", "unix:///no/socket"];
+    let unused = outcome(quorlock_on("arm", &plain, &options));
     assert_eq!(unused.code(), 64, "{}", unused.stdout);
     assert!(
         unused.stderr.contains("no URL has TLS"),
