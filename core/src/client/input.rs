@@ -199,11 +199,14 @@ impl Reader<'_> {
             let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
             if leads_nowhere {
-                let error = ServerError::new(b"TRYAGAIN the node has no address for this slot");
-                return Some(Answer::none(
-                    command.operation,
-                    CommandError::Refused(error),
-                ));
+                // a release is repeated only after an error of the server
+                let error = if command.operation == Operation::Release || command.release.is_some()
+                {
+                    CommandError::Refused(ServerError::new(b"TRYAGAIN no address for this slot"))
+                } else {
+                    CommandError::NotSent(Problem::Moving)
+                };
+                return Some(Answer::none(command.operation, error));
             }
         }
         match TimedAnswer::read(command.operation, value) {

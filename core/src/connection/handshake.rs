@@ -195,8 +195,10 @@ impl Handshake {
             (_, Some(error)) if error.message().starts_with("NOAUTH") => {
                 return HandshakeProgress::Failed(error);
             }
-            (HandshakeStep::Slots, Some(_)) if !self.info.in_cluster => {
-                return HandshakeProgress::OtherServer(OtherServer::NoCluster);
+            (HandshakeStep::Slots, Some(error)) if !self.info.in_cluster => {
+                return HandshakeProgress::OtherServer(OtherServer::NoCluster(
+                    error.message().into(),
+                ));
             }
             (HandshakeStep::InfoServer, Some(error)) => self.info.refusal = Some(error),
             (

@@ -14,10 +14,12 @@ pub enum OtherServer {
     #[error("an HTTP server answers there: give the port of Redis or Valkey, usually 6379")]
     Http,
     /// A server that does not belong to a cluster, for a client of a cluster. Clients would lock on different servers.
+    /// Contains its answer to `CLUSTER SLOTS`.
     #[error(
-        "the server does not belong to a Redis Cluster: leave out --cluster, or set `nodes` instead of `cluster`"
+        "the server refuses CLUSTER SLOTS ({0}): if it does not belong to a Redis Cluster, leave out --cluster, or set \
+         `nodes` instead of `cluster`"
     )]
-    NoCluster,
+    NoCluster(Box<str>),
     /// Redis Sentinel. It knows where a primary is, and grants no locks itself.
     #[error(
         "Redis Sentinel answers there: write redis+sentinel://HOST:PORT/NAME for the primary \
