@@ -22,7 +22,9 @@
 //!   [`Client::close`] before your program ends: otherwise a slow node may miss a release, and keep the key until it expires.
 //! - All clients of this crate share one thread, which runs until the program ends.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
-//! - Each pipeline ends with `INFO server`, which shows whether the server has restarted.
+//! - Each pipeline ends with `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
+//!   also has `CLIENT ID`, which your user must be allowed to run.
+//! - If a failover leaves your connection open to the former primary, the node does not vote until you connect again.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
 //! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
 //!   example because a firewall has forgotten it, the node does not vote until the operating system ends the connection. On Linux,
@@ -139,6 +141,7 @@ pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
         asked: None,
         answers: BytesMut::new(),
         run_id: Arc::default(),
+        client_id: None,
         tokio: Handle::current(),
     })
 }
@@ -154,6 +157,8 @@ struct Commands<C> {
     answers: BytesMut,
     /// The run id of the server at the start of the handshake.
     run_id: Arc<OnceLock<String>>,
+    /// The id of the connection on the server. Set from the first `WAIT` on, which is part of the handshake.
+    client_id: Option<Arc<OnceLock<i64>>>,
     /// Needed because a guard may be dropped on any thread, which then writes its release.
     tokio: Handle,
 }
@@ -176,17 +181,27 @@ impl<C: Connection> Commands<C> {
                     ..
                 ]
             );
+            if matches!(*words, [b"WAIT" | b"WAITAOF", ..]) {
+                self.client_id.get_or_insert_default();
+            }
             if is_sent {
                 pipeline.add_command(Cmd::new()).arg(words);
             }
             are_sent.push(is_sent);
         }
         pipeline.cmd("INFO").arg("server");
+        let client_id = self.client_id.clone();
+        if client_id.is_some() {
+            pipeline.cmd("CLIENT").arg("ID");
+        }
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
             let mut values = values.await.map_err(io::Error::other)?.into_iter();
+            if let Some(first) = client_id {
+                check_client_id(&first, values.next_back().as_ref())?;
+            }
             check_run_id(&run_id, values.next_back().unwrap_or(redis::Value::Nil))?;
             let mut answers = BytesMut::new();
             for is_sent in are_sent {
@@ -256,6 +271,17 @@ fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> 
             Err(io::Error::other("the server has restarted"))
         }
         Some(_) | None => Ok(()),
+    }
+}
+
+/// Fails unless the answer to `CLIENT ID` is the first one. `WAIT` confirms only the writes of its own connection.
+fn check_client_id(first: &OnceLock<i64>, answer: Option<&redis::Value>) -> io::Result<()> {
+    match answer {
+        Some(redis::Value::Int(id)) if *first.get_or_init(|| *id) == *id => Ok(()),
+        Some(redis::Value::Int(_)) => Err(io::Error::other("redis-rs has connected again")),
+        _ => Err(io::Error::other(
+            "the server does not answer CLIENT ID: allow it, or do not wait for replicas",
+        )),
     }
 }
 

@@ -84,6 +84,21 @@ async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
     assert!(matches!(written, Poll::Ready(Err(_))));
 }
 
+/// `WAIT` confirms only the writes of its own connection, so on a new one it counts replicas that lack the lock.
+#[tokio::test]
+async fn no_wait_counts_after_redis_rs_has_connected_again() {
+    // the answers to `WAIT`, `INFO` and `CLIENT ID`
+    let answers = [7, 7, 8].map(|id| [Value::Int(1), Value::Nil, Value::Int(id)]);
+    let answers = answers.into_iter().flatten().map(Ok).collect();
+    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    for counts in [true, true, false] {
+        let wait = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n9\r\n";
+        let written = stream.poll_write(&mut Context::from_waker(Waker::noop()), wait);
+        assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
+        assert_eq!(read(&mut *stream).is_ready(), counts);
+    }
+}
+
 #[test]
 fn the_name_of_a_connection_may_be_a_url_with_tls() {
     for url in ["rediss://user:secret@host:7000", "valkeys://host:7000"] {
