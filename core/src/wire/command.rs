@@ -104,7 +104,7 @@ pub enum Instruction {
     /// Send a message each time the lock is released.
     Subscribe,
     /// Stop these messages. In a cluster, the server may send a push and also `MOVED`: do not take that error for the reply to
-    /// the next command. [`Session`](crate::server::Session) takes care of this.
+    /// the next command. [`Session`](crate::session::Session) takes care of this.
     Unsubscribe,
 }
 
