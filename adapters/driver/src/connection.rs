@@ -159,10 +159,8 @@ impl Transport {
     pub(crate) fn probe(&mut self, runtime: &Arc<dyn Runtime>) {
         // sentinels may be slow, or name another server
         let named = self.moved.as_ref().map(|(at, _)| Target::Fixed(at.clone()));
-        let (runtime, target) = (
-            Arc::clone(runtime),
-            named.unwrap_or_else(|| self.target.clone()),
-        );
+        let target = named.unwrap_or_else(|| self.target.clone());
+        let runtime = Arc::clone(runtime);
         self.probing = Some(Box::pin(async move {
             let mut stream = target.connect(&runtime).await?;
             write_all(&mut *stream, Output::PROBE).await?;
