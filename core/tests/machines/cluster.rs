@@ -288,14 +288,20 @@ fn after_a_failover_a_round_asks_the_new_primary() {
     );
 }
 
-#[test]
-fn a_release_that_waits_for_a_connection_follows_its_slot() {
+/// A client that has held `foo`, and has sent its release to node `b`.
+fn releasing() -> World {
     let mut world = World::halves();
     let lock = world.acquire("foo", Wait::Try);
     world.sent("b");
     world.receive("b", DONE);
     world.client.release(world.now, lock).unwrap();
     world.sent("b");
+    world
+}
+
+#[test]
+fn a_release_that_waits_for_a_connection_follows_its_slot() {
+    let mut world = releasing();
     world.receive("b", &World::ask("c"));
     world.connect("c");
     let released = world.sent("b") + &world.sent("c");
@@ -376,12 +382,7 @@ fn a_primary_stays_if_another_node_has_no_address_for_it() {
 
 #[test]
 fn a_release_is_repeated_after_a_redirect_without_an_address() {
-    let mut world = World::halves();
-    let lock = world.acquire("foo", Wait::Try);
-    world.sent("b");
-    world.receive("b", DONE);
-    world.client.release(world.now, lock).unwrap();
-    world.sent("b");
+    let mut world = releasing();
     world.receive("b", &format!("-ASK {FOO} :0\r\n"));
     world.to(1_900);
     assert!(world.sent("b").contains("foo"));

@@ -201,10 +201,8 @@ fn a_held_lock_is_contended_whatever_the_counters() {
     ));
 }
 
-#[test]
-fn rounds_end_even_if_every_token_is_too_low() {
-    let mut world = world(&[0]);
-    world.acquire(Wait::Try);
+/// Answers that the token is too low, until the client stops asking. Returns the number of rounds.
+fn refuse_all_tokens(world: &mut World) -> u32 {
     let mut rounds = 0;
     while let Some(command) = world.poll_command() {
         rounds += 1;
@@ -212,6 +210,14 @@ fn rounds_end_even_if_every_token_is_too_low() {
         let above = command.token.unwrap().get() + 1;
         world.answer(0, &command, Said::TokenTooLow(above));
     }
+    rounds
+}
+
+#[test]
+fn rounds_end_even_if_every_token_is_too_low() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Try);
+    let rounds = refuse_all_tokens(&mut world);
     assert_eq!(rounds, 9, "the first, and eight more");
     let failed = failure(world.event());
     assert_eq!(failed.problems, [(node(0), Problem::TokenTooLow)]);
@@ -223,13 +229,7 @@ fn after_a_pause_a_waiter_may_repeat_a_round_at_once_again() {
     let mut world = world(&[0]);
     world.acquire(Wait::Forever);
     for _ in 0..2 {
-        let mut rounds = 0;
-        while let Some(command) = world.poll_command() {
-            rounds += 1;
-            assert!(rounds < 100, "no end");
-            let above = command.token.unwrap().get() + 1;
-            world.answer(0, &command, Said::TokenTooLow(above));
-        }
+        let rounds = refuse_all_tokens(&mut world);
         assert_eq!(rounds, 9);
         world.now = world.set.poll_timeout().unwrap();
         world.set.handle_timeout(world.now);

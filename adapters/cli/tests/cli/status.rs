@@ -233,15 +233,21 @@ fn unlock_says_why_it_fails_on_a_full_server() {
     assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
 }
 
+/// Gives `key` an owner, and returns a proxy that delays each direction by `delay`.
+fn hold_key_far_away(server: &Server, delay: Duration) -> Proxy {
+    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
+    Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
+    let proxy = Proxy::start(server.address());
+    proxy.switch_both(Link::Delay(delay));
+    proxy
+}
+
 /// Each read has a quarter of `--wait`. The key is fine, so the command must not advise deleting it by hand.
 #[test]
 fn unlock_names_the_wait_if_the_node_is_too_slow() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
-    Connection::to(&fleet[0]).order(&["SET", "key", &owner, "PX", "60000"]);
-    let proxy = Proxy::start(fleet[0].address());
-    proxy.switch_both(Link::Delay(Duration::from_millis(275)));
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(275));
     let urls = [format!("redis://{}", proxy.address())];
     let told = outcome(quorlock_on("unlock", &urls, &["--wait", "2s", "key"]));
     assert_eq!(told.code(), 69);
@@ -254,10 +260,7 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
 fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
-    Connection::to(&fleet[0]).order(&["SET", "key", &owner, "PX", "60000"]);
-    let proxy = Proxy::start(fleet[0].address());
-    proxy.switch_both(Link::Delay(Duration::from_millis(400)));
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(400));
     let urls = [format!("redis://{}", proxy.address())];
     let began = std::time::Instant::now();
     let told = outcome(quorlock_on("status", &urls, &["--wait", "4s", "key"]));
