@@ -63,7 +63,8 @@ pub trait Timer: Future<Output = ()> + Send {
 
 /// A connected stream of bytes. Dropping it closes it.
 ///
-/// A stream with a buffer for writing must send that buffer without a flush.
+/// There is no flush. A stream with a buffer for writing returns `Pending` until it has sent that buffer. The next write then
+/// begins with the same bytes.
 pub trait Stream: Send {
     /// Reads at most `buffer.len()` bytes into `buffer`. 0 means that the peer has closed the stream.
     ///

@@ -1,6 +1,7 @@
 //! TLS over the streams of any runtime, with rustls.
 
 use core::hash::{Hash, Hasher};
+use core::mem;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
@@ -9,7 +10,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::{fs, io};
 
 use futures_rustls::TlsConnector;
-use futures_rustls::client::TlsStream;
 use futures_rustls::pki_types::pem::{self, PemObject};
 use futures_rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use futures_rustls::rustls::client::ResolvesClientCert;
@@ -184,7 +184,7 @@ impl Tls {
         let connector = TlsConnector::from(self.config().map_err(io::Error::other)?);
         let connecting = connector.connect(name, Plain(stream));
         match within(runtime, PATIENCE, connecting).await.flatten() {
-            Ok(stream) => Ok(Box::new(Encrypted(stream))),
+            Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
                 "the server does not answer the TLS handshake: it may be frozen or overloaded. If this \
                  port has no TLS, use redis:// or redis+sentinel://",
@@ -356,22 +356,26 @@ impl AsyncWrite for Plain {
     }
 }
 
-/// An encrypted stream. rustls keeps the bytes that the socket does not accept, and the next call sends them.
-struct Encrypted(TlsStream<Plain>);
+/// An encrypted stream. Bytes count as written only when they have left the buffer of rustls. Otherwise a process could exit
+/// with its last release still in that buffer.
+struct Encrypted<S> {
+    stream: S,
+    /// How many bytes rustls has taken and not sent yet. The next write begins with the same bytes.
+    buffered: usize,
+}
 
-impl Encrypted {
-    fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        match Pin::new(&mut self.0).poll_flush(cx) {
-            Poll::Ready(flushed) => flushed,
-            Poll::Pending => Ok(()),
+impl<S> Encrypted<S> {
+    const fn new(stream: S) -> Self {
+        Self {
+            stream,
+            buffered: 0,
         }
     }
 }
 
-impl Stream for Encrypted {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for Encrypted<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        self.flush(cx)?;
-        match ready!(Pin::new(&mut self.0).poll_read(cx, buffer)) {
+        match ready!(Pin::new(&mut self.stream).poll_read(cx, buffer)) {
             // a server that is killed sends no `close_notify`
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             read => Poll::Ready(read.map_err(explained)),
@@ -379,8 +383,74 @@ impl Stream for Encrypted {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.0).poll_write(cx, bytes))?;
-        self.flush(cx)?;
-        Poll::Ready(Ok(written))
+        if self.buffered == 0 {
+            self.buffered = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
+        }
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        Poll::Ready(Ok(mem::take(&mut self.buffered)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::task::Waker;
+
+    use futures_util::io::BufWriter;
+
+    use super::*;
+
+    /// A socket that is full at first, and that has one line to read.
+    struct Socket {
+        is_full: bool,
+        error: Option<io::ErrorKind>,
+        sent: Arc<Mutex<Vec<u8>>>,
+    }
+
+    impl Stream for Socket {
+        fn poll_read(&mut self, _: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+            Poll::Ready(io::Read::read(&mut &b"-ERR"[..], buffer))
+        }
+
+        fn poll_write(&mut self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+            if let Some(error) = self.error {
+                return Poll::Ready(Err(error.into()));
+            }
+            if mem::take(&mut self.is_full) {
+                return Poll::Pending;
+            }
+            locked(&self.sent).extend(bytes);
+            Poll::Ready(Ok(bytes.len()))
+        }
+    }
+
+    /// `BufWriter` keeps bytes as rustls does. Also returns what the socket has accepted.
+    fn stream(error: Option<io::ErrorKind>) -> (impl Stream, Arc<Mutex<Vec<u8>>>) {
+        let sent = Arc::default();
+        let socket = Socket {
+            is_full: true,
+            error,
+            sent: Arc::clone(&sent),
+        };
+        let buffer = BufWriter::new(Plain(Box::new(socket)));
+        (Encrypted::new(buffer), sent)
+    }
+
+    #[test]
+    fn bytes_are_written_only_when_the_socket_has_them() {
+        let cx = &mut Context::from_waker(Waker::noop());
+        let (mut stream, sent) = stream(None);
+        assert!(stream.poll_write(cx, b"one").is_pending());
+        let written = stream.poll_write(cx, b"one two");
+        assert!(matches!(written, Poll::Ready(Ok(3))));
+        assert_eq!(*locked(&sent), b"one");
+    }
+
+    #[test]
+    fn the_reason_of_the_server_can_be_read_after_a_failed_write() {
+        let cx = &mut Context::from_waker(Waker::noop());
+        let (mut stream, _) = stream(Some(io::ErrorKind::BrokenPipe));
+        assert!(matches!(stream.poll_write(cx, b"one"), Poll::Ready(Err(_))));
+        let read = stream.poll_read(cx, &mut [0; 8]);
+        assert!(matches!(read, Poll::Ready(Ok(4))));
     }
 }

@@ -161,7 +161,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // Callers write too. One that has used up its budget must not leave its bytes in the buffer of a TLS stream.
+        // Callers write too. One that has used up its budget must still send its release, because the process may end next.
         let write = poll_fn(|cx| Pin::new(&mut self.0).poll_write(cx, bytes));
         pin!(unconstrained(write)).poll(cx)
     }

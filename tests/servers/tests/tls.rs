@@ -93,7 +93,7 @@ fn smol_holds_and_loses_a_lock_over_tls() {
     holds_and_loses(quorlock_smol::builder);
 }
 
-/// The caller writes the release itself. rustls takes the bytes even if tokio does not let that task write.
+/// The caller writes the release itself. The bytes must not stay in rustls because tokio does not let that task write.
 #[test]
 fn a_task_without_budget_still_sends_its_release() {
     let (certificates, port) = (Certificates::new(None), ports::free());
