@@ -9,7 +9,7 @@ use crate::decode::{limits, read};
 /// Cuts the stream into pieces whose lengths come from the input. Checks that
 /// - owned frames, error and offset are the same as for the whole stream;
 /// - borrowed replies are the same, and so are the commands that a server reads;
-/// - the decoder reads no byte more than twice.
+/// - the work of the decoder is linear in the length of the stream.
 pub fn check(input: &[u8]) {
     let mut source = Unstructured::new(input);
     let limits = limits(&mut source);

@@ -8,7 +8,7 @@ use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, Protocol, encode}
 /// - borrowed and owned replies are the same;
 /// - every frame ends where a line or a bulk string can end;
 /// - a frame can be written in both protocols, and its RESP3 form decodes to the same value;
-/// - the decoder reads no byte more than twice.
+/// - the work of the decoder is linear in the length of the stream.
 pub fn check(input: &[u8]) {
     let mut source = Unstructured::new(input);
     let limits = limits(&mut source);

@@ -13,7 +13,8 @@ use crate::scan::Scanner;
 use crate::tape::Tag;
 
 /// Finds commands at the front of a buffer. A command is an array of bulk strings, which clients send, or a line of words,
-/// which people type and health checks send (`PING\r\n`). Both are read as Redis and Valkey read them.
+/// which people type and health checks send (`PING\r\n`). A line is split into words as Redis does it.
+/// Servers overlook some malformed arrays, such as one with a negative length; this decoder refuses them.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -31,10 +32,12 @@ use crate::tape::Tag;
 #[derive(Debug)]
 pub struct CommandDecoder {
     scanner: Scanner,
-    /// The longest line of words.
-    line: usize,
+    /// The longest line of words, and the error for a longer one.
+    line: (usize, DecodeErrorKind),
     /// How many bytes of a line were searched for its end.
     searched: usize,
+    /// How many arguments of an array are known to be bulk strings.
+    checked: usize,
 }
 
 /// A command that owns its bytes.
@@ -50,8 +53,9 @@ impl CommandDecoder {
         let depth = limits.depth.min(1);
         Self {
             scanner: Scanner::new(DecodeLimits { depth, ..limits }),
-            line: limits.line,
+            line: limits.longest_line(),
             searched: 0,
+            checked: 0,
         }
     }
 
@@ -68,14 +72,19 @@ impl CommandDecoder {
     }
 
     fn decode_array(&mut self, input: &mut BytesMut) -> Result<Option<CommandFrame>, DecodeError> {
-        let Some(len) = self.scanner.advance(input) else {
-            return self.scanner.failure().map_or(Ok(None), Err);
-        };
+        let len = self.scanner.advance(input);
         let tape = self.scanner.tape();
-        if tape.iter().skip(1).any(|entry| entry.tag != Tag::Bulk) {
+        let new = tape.get(1 + self.checked..).unwrap_or_default();
+        if new.iter().any(|entry| entry.tag != Tag::Bulk) {
             return Err(DecodeError::new(DecodeErrorKind::Argument, 0));
         }
+        self.checked += new.len();
+        let Some(len) = len else {
+            return self.scanner.failure().map_or(Ok(None), Err);
+        };
         let frame = Frame::new(tape, input, len);
+        self.scanner.reset();
+        self.checked = 0;
         Ok(Some(CommandFrame { frame }))
     }
 
@@ -84,8 +93,9 @@ impl CommandDecoder {
         let end = rest.iter().position(|byte| *byte == b'\n');
         let len = self.searched + end.unwrap_or(rest.len());
         let line = input.get(..len).unwrap_or_default();
-        if line.strip_suffix(b"\r").unwrap_or(line).len() > self.line {
-            return Err(DecodeError::new(DecodeErrorKind::LineLimit, 0));
+        let (limit, too_long) = self.line;
+        if line.strip_suffix(b"\r").unwrap_or(line).len() > limit {
+            return Err(DecodeError::new(too_long, 0));
         }
         if end.is_none() {
             self.searched = len;

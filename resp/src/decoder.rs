@@ -43,7 +43,8 @@ impl Decoder {
 
     /// Looks for a complete reply at the front of `input`. `None` if more bytes are needed.
     ///
-    /// This allocates only if the reply has more values than any before it.
+    /// This allocates only if the reply has more values than any before it, or more than 131,072. The next call with an
+    /// incomplete reply or an empty `input` frees the memory of such a huge reply.
     ///
     /// # Errors
     /// The bytes are not RESP, or exceed a limit.
@@ -118,7 +119,8 @@ impl Decoder {
         self.scanner.reset();
     }
 
-    /// How many bytes the decoder has examined. This is at most twice the number of bytes received, however they were cut.
+    /// A measure of the decoder's work: it counts the bytes that were read, and read again after a pause. This is at most twice
+    /// the number of bytes received, however they were cut.
     #[must_use]
     pub fn examined(&self) -> u64 {
         self.scanner.examined()

@@ -24,9 +24,11 @@ impl DecodeError {
         self.kind
     }
 
-    /// The position, in bytes from the start of the frame. For malformed input it is the first wrong byte, and for an
-    /// exceeded limit the type byte of the value. If a command has a wrong argument or quote, it is 0. It does not depend on
-    /// how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
+    /// The position, in bytes from the start of the frame. For an exceeded limit, a malformed double or a malformed big
+    /// number, it is the type byte of the value. For other malformed input, it is the first wrong byte. It does not depend
+    /// on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
+    ///
+    /// If a command has a wrong argument or quote, it is 0. For a line of words, it counts in the array that the line becomes.
     #[must_use]
     pub fn offset(&self) -> usize {
         usize::try_from(self.offset).unwrap_or(usize::MAX)
@@ -79,13 +81,13 @@ pub enum DecodeErrorKind {
     /// A line of words has a quote that is not closed, or text right after a closing quote.
     #[error("unbalanced quotes")]
     Quotes,
-    /// CR LF is missing, or a line contains a CR without LF.
+    /// CR LF is missing, or a line that is not an error contains a CR without LF.
     #[error("CR LF expected")]
     Terminator,
     /// No RESP type begins with this byte.
     #[error("unknown type byte")]
     Type,
-    /// A verbatim string does not begin with three letters and a colon.
+    /// A verbatim string does not begin with three bytes and a colon.
     #[error("malformed verbatim string")]
     Verbatim,
 }

@@ -143,7 +143,9 @@ impl PartialEq for Items<'_> {
                 a.tag == b.tag
                     && a.len == b.len
                     && match a.tag {
-                        Tag::Null | Tag::Integer | Tag::Boolean | Tag::Double => a.value == b.value,
+                        // the value only says in which form it was sent
+                        Tag::Null => true,
+                        Tag::Integer | Tag::Boolean | Tag::Double => a.value == b.value,
                         Tag::Simple
                         | Tag::Error
                         | Tag::Bulk

@@ -1,6 +1,6 @@
 //! RESP2 and RESP3, the protocol of Redis and Valkey, without I/O.
 //!
-//! [`Decoder`] reads what a server sends, in pieces of any size, and never examines a byte more than twice. It returns a
+//! [`Decoder`] reads what a server sends, in pieces of any size, in linear time. It returns a
 //! reply borrowed ([`Reply`]) or owned ([`Frame`]). [`CommandDecoder`] reads what a client sends. [`encode`] appends
 //! commands and replies to a buffer.
 //!

@@ -1,5 +1,7 @@
 //! The limits of the decoders.
 
+use crate::error::DecodeErrorKind;
+
 /// The limits of a [`Decoder`](crate::Decoder). If a frame exceeds one, the [`DecodeError`](crate::DecodeError) names the
 /// limit and the position. The decoder allocates nothing for elements that are only announced.
 ///
@@ -29,8 +31,10 @@ pub struct DecodeLimits {
 
 impl DecodeLimits {
     /// 128 levels, 2^26 elements, strings of 512 MiB (`proto-max-bulk-len` of the servers), lines of 64 KiB and frames of 1
-    /// GiB. That is enough for an `LRANGE` with millions of elements. The decoder needs 16 bytes of memory for each element
-    /// that it has received.
+    /// GiB. That is enough for an `LRANGE` with millions of elements. The decoder needs 16 to 32 bytes of memory for each
+    /// element that it has received, and a [`Frame`](crate::Frame) needs 16.
+    ///
+    /// For `MONITOR`, raise `line`: it sends each command as one line, with up to four bytes for each byte of the command.
     pub const DEFAULT: Self = Self {
         depth: 128,
         elements: 1 << 26,
@@ -38,6 +42,15 @@ impl DecodeLimits {
         line: 64 << 10,
         frame: 1 << 30,
     };
+
+    /// The most bytes that a decoder searches for the end of a line, and the error if it finds none.
+    pub(crate) const fn longest_line(&self) -> (usize, DecodeErrorKind) {
+        if self.line <= self.frame {
+            (self.line, DecodeErrorKind::LineLimit)
+        } else {
+            (self.frame, DecodeErrorKind::FrameLimit)
+        }
+    }
 
     /// The limits, reduced to what 32-bit indices can express.
     pub(crate) fn clamped(self) -> Self {

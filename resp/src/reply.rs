@@ -77,10 +77,12 @@ impl<'a> Reply<'a> {
         attributes_of(self.entries, self.input)
     }
 
-    /// All entries of the reply, including its attributes, and the bytes to which they refer. There are none if the reply is a
-    /// single value.
-    pub(crate) fn entries(&self) -> (&'a [TapeEntry], &'a [u8]) {
-        (self.entries, self.input)
+    /// All entries of the reply, including its attributes, and the bytes to which they refer.
+    pub(crate) fn entries(&self) -> (&[TapeEntry], &'a [u8]) {
+        match self.entries {
+            [] => (core::slice::from_ref(&self.root), self.input),
+            entries => (entries, self.input),
+        }
     }
 
     /// Formats the reply as a struct with this name.

@@ -61,6 +61,9 @@ const _: () = assert!(size_of::<TapeEntry>() == 16);
 impl TapeEntry {
     pub(crate) const NULL: Self = Self::scalar(Tag::Null, 0);
 
+    /// `*-1`. A proxy must not pass it on as a null string.
+    pub(crate) const NULL_ARRAY: Self = Self::scalar(Tag::Null, 2);
+
     #[inline]
     pub(crate) const fn scalar(tag: Tag, bits: u64) -> Self {
         Self {

@@ -85,7 +85,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         peers: ALL,
-        reason: "a line ends with CR LF and has no other CR (the specification's simple types)",
+        reason: "a line ends with CR LF, and only an error may have another CR (the specification's simple types)",
         example: "+a\rb\r\n",
         applies: |case| rejected(case, &[DecodeErrorKind::Terminator]) && in_line(case),
     },

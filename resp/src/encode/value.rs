@@ -4,8 +4,8 @@ use bytes::BytesMut;
 
 use super::reply::line;
 use super::{
-    Protocol, array, attribute, big_number, boolean, bulk, bulk_error, double, integer, map, null,
-    push, set, verbatim,
+    Protocol, array, attribute, big_number, boolean, bulk, bulk_error, double, error, integer, map,
+    null, null_array, push, set, simple, verbatim,
 };
 use crate::reply::Reply;
 use crate::tape::{Tag, TapeEntry};
@@ -28,13 +28,13 @@ use crate::value::Value;
 /// assert_eq!(&out[..], sent);
 /// ```
 pub fn reply(out: &mut BytesMut, reply: Reply<'_>, protocol: Protocol) {
-    match reply.entries() {
-        ([], _) => head(out, reply.value(), protocol),
-        (entries, frame) => tape(out, entries, frame, protocol),
-    }
+    let (entries, frame) = reply.entries();
+    tape(out, entries, frame, protocol);
 }
 
 /// Appends a value with all its elements, but without its own attributes. [`reply`] includes those.
+///
+/// If the value is a simple string or an error, CR and LF become spaces. So its text can't pass for a second reply.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -60,6 +60,12 @@ fn tape(out: &mut BytesMut, mut entries: &[TapeEntry], frame: &[u8], protocol: P
         match (entry.tag, protocol) {
             (Tag::Attribute, Protocol::Resp2) => entries = behind,
             (Tag::Attribute, Protocol::Resp3) => attribute(out, pairs(entry.len)),
+            (Tag::Null, _) if entry.value == TapeEntry::NULL_ARRAY.value => {
+                null_array(out, protocol);
+            }
+            // the server may have sent a single CR or LF as a part of the text
+            (Tag::Error, _) => line(out, b'-', entry.text_in(frame), b""),
+            (Tag::Simple, _) => line(out, b'+', entry.text_in(frame), b""),
             _ => head(out, Value::new(*entry, children, frame), protocol),
         }
     }
@@ -78,14 +84,13 @@ fn head(out: &mut BytesMut, value: Value<'_>, protocol: Protocol) {
         Value::Bulk(text) => bulk(out, text),
         Value::BulkError(text) => bulk_error(out, text, protocol),
         Value::Double(number) => double(out, number, protocol),
-        // servers send LF as a part of the text
-        Value::Error(text) => line(out, b'-', text, b"\r"),
+        Value::Error(text) => error(out, text),
         Value::Integer(number) => integer(out, number),
         Value::Map(pairs) => map(out, pairs.len(), protocol),
         Value::Null => null(out, protocol),
         Value::Push(items) => push(out, items.len(), protocol),
         Value::Set(items) => set(out, items.len(), protocol),
-        Value::Simple(text) => line(out, b'+', text, b"\r"),
+        Value::Simple(text) => simple(out, text),
         Value::Verbatim { format, text } => verbatim(out, format, text, protocol),
     }
 }

@@ -2,26 +2,36 @@
 
 use super::{Step, word};
 use crate::error::DecodeErrorKind;
+use crate::limits::DecodeLimits;
+use crate::tape::Tag;
 
 /// Looks for the CR LF of a line of text that begins at `start`. The search begins at `from`. Returns the position of the
 /// CR.
 ///
 /// An LF without CR is part of the text: Redis 8.2 quotes scripts with their line ends in errors, and modules do so in
-/// simple strings. A CR without LF is an error, because no server sends it.
+/// simple strings. A CR without LF is allowed only in errors, for the same reason.
 #[inline]
-pub(super) fn text(input: &[u8], start: usize, from: usize, limit: usize) -> Step<usize> {
+pub(super) fn text(
+    input: &[u8],
+    tag: Tag,
+    (start, mut from): (usize, usize),
+    limits: &DecodeLimits,
+) -> Step<usize> {
+    let (limit, too_long) = limits.longest_line();
     let last = start.saturating_add(limit);
     let end = input.len().min(last.saturating_add(1));
-    match position(input.get(from..end).unwrap_or_default()) {
-        Some(found) => match ending(input, from + found) {
-            Step::Whole(_) => Step::Whole(from + found),
-            Step::More => Step::More,
-            Step::Fail(kind, offset) => Step::Fail(kind, offset),
-        },
-        None if input.len() > last => {
-            Step::Fail(DecodeErrorKind::LineLimit, start.saturating_sub(1))
+    while let Some(found) = position(input.get(from..end).unwrap_or_default()) {
+        match ending(input, from + found) {
+            Step::Whole(_) => return Step::Whole(from + found),
+            Step::More => return Step::More,
+            Step::Fail(..) if tag == Tag::Error => from += found + 1,
+            Step::Fail(kind, offset) => return Step::Fail(kind, offset),
         }
-        None => Step::More,
+    }
+    if input.len() > last {
+        Step::Fail(too_long, start.saturating_sub(1))
+    } else {
+        Step::More
     }
 }
 

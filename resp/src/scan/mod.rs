@@ -90,7 +90,7 @@ enum Step<T> {
 impl Scanner {
     pub(crate) fn new(limits: DecodeLimits) -> Self {
         // whether the limits for texts, lines and frames allow all values of usual forms
-        let roomy = limits.bulk.min(limits.line).min(limits.frame) >= usual::LONGEST as usize;
+        let roomy = limits.bulk.min(limits.line).min(limits.frame) > usual::LONGEST as usize;
         Self {
             limits: limits.clamped(),
             roomy,
@@ -236,7 +236,9 @@ impl Scanner {
         }
     }
 
+    /// Forgets the current frame and any error, and frees the tape of a huge frame.
     pub(crate) fn reset(&mut self) {
+        self.begin();
         self.pending = Pending::Fresh;
         self.fresh = self.roomy;
         self.missing = 1;
@@ -247,7 +249,7 @@ impl Scanner {
         self.at = 0;
     }
 
-    /// The entries of the last frame.
+    /// The entries of the last frame, as far as it was read.
     pub(crate) fn tape(&self) -> &[TapeEntry] {
         self.nest.room.get(..self.nest.len).unwrap_or_default()
     }

@@ -77,6 +77,9 @@ impl Scanner {
                 TapeEntry::scalar(Tag::Integer, value.cast_unsigned()),
                 behind,
             ),
+            LineValue::Null if input.get(self.at) == Some(&b'*') => {
+                self.add(TapeEntry::NULL_ARRAY, behind)
+            }
             LineValue::Null => self.add(TapeEntry::NULL, behind),
         }
     }
@@ -136,7 +139,7 @@ impl Scanner {
     /// Reads a line of text. It was searched for its end up to `from`.
     pub(super) fn line(&mut self, input: &[u8], tag: Tag, from: usize) -> Step<bool> {
         let start = self.at + 1;
-        let cr = match line::text(input, start, from, self.limits.line) {
+        let cr = match line::text(input, tag, (start, from), &self.limits) {
             Step::Whole(cr) => cr,
             Step::More => {
                 // a CR at the end must be examined again with the next byte

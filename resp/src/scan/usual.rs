@@ -88,7 +88,7 @@ impl Scanner {
                             break false;
                         };
                         let children = count << u32::from(tag.is_paired());
-                        let elements = self.nest.elements + children as usize;
+                        let elements = self.nest.elements.saturating_add(children as usize);
                         if level.depth >= self.limits.depth || elements > self.limits.elements {
                             break false;
                         }

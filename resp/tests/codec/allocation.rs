@@ -3,7 +3,7 @@
 use allocation_counter::measure;
 use bytes::BytesMut;
 use quorlock_resp::encode::{self, Argument, Prepared};
-use quorlock_resp::{Decoder, Value};
+use quorlock_resp::{CommandDecoder, DecodeLimits, Decoder, Value};
 
 /// Typical replies for a lock client: OK, nil, integers, short arrays, pushes and errors.
 const CONVERSATION: &[u8] = b"+OK\r\n$-1\r\n_\r\n:1\r\n:1700000000000\r\n*3\r\n:1\r\n:2\r\n:3\r\n\
@@ -140,6 +140,17 @@ fn a_huge_reply_is_not_remembered() {
         let mut decoder = Decoder::default();
         assert!(decoder.decode(stream.as_bytes()).unwrap().is_some());
         assert!(decoder.decode(b"*1\r\n").unwrap().is_none());
+        core::mem::forget(decoder);
+    });
+    assert!(cost.bytes_current <= 2 << 20, "{}", cost.bytes_current);
+}
+
+#[test]
+fn a_huge_command_is_not_remembered() {
+    let stream = "*1000000\r\n".to_owned() + &"$0\r\n\r\n".repeat(1_000_000);
+    let cost = measure(|| {
+        let mut decoder = CommandDecoder::new(DecodeLimits::DEFAULT);
+        assert!(decoder.decode(&mut stream[..].into()).unwrap().is_some());
         core::mem::forget(decoder);
     });
     assert!(cost.bytes_current <= 2 << 20, "{}", cost.bytes_current);

@@ -1,7 +1,9 @@
 //! Commands as a server reads them: arrays, and lines that people type.
 
 use bytes::BytesMut;
-use quorlock_resp::DecodeErrorKind::{Argument, BulkLimit, DepthLimit, LineLimit, Quotes};
+use quorlock_resp::DecodeErrorKind::{
+    Argument, BulkLimit, DepthLimit, FrameLimit, LineLimit, Quotes,
+};
 use quorlock_resp::{CommandDecoder, DecodeError, DecodeLimits};
 
 /// The commands of a stream, with their arguments in brackets, and the remaining bytes or the error.
@@ -119,11 +121,11 @@ fn nothing_at_all() {
 #[test]
 fn arguments_are_bulk_strings() {
     for argument in [":1\r\n", "+a\r\n", "$-1\r\n"] {
-        rejects(
-            DecodeLimits::DEFAULT,
-            &format!("*1\r\n{argument}"),
-            Argument,
-        );
+        // the decoder does not wait for the other arguments
+        for before in ["*1\r\n", "*1000\r\n$1\r\na\r\n"] {
+            let stream = format!("{before}{argument}");
+            rejects(DecodeLimits::DEFAULT, &stream, Argument);
+        }
     }
     for argument in ["*1\r\n", "|0\r\n$1\r\na\r\n"] {
         rejects(
@@ -146,6 +148,11 @@ fn limits() {
         rejects(limits, line, LineLimit);
     }
     rejects(limits, "*1\r\n$5\r\n", BulkLimit);
+    let limits = DecodeLimits {
+        frame: 4,
+        ..DecodeLimits::DEFAULT
+    };
+    rejects(limits, "PINGS", FrameLimit);
 }
 
 /// a proxy passes a line on as an array, which every server accepts

@@ -198,10 +198,20 @@ fn a_body_without_its_cr_lf() {
 /// redis-protocol, redis-rs and resp-rs accept this; rustis waits for ever
 #[test]
 fn a_cr_alone_in_a_line() {
-    for kind in ["+", "-", ",", "("] {
+    for kind in ["+", ",", "("] {
         rejects(format!("{kind}1\rb\r\n"), Terminator, 3);
         rejects(format!("{kind}1\r\r\n"), Terminator, 3);
     }
+}
+
+/// Redis 8.8 sends this for `EVAL "error('a\rb')" 0`
+#[test]
+fn a_cr_alone_in_an_error() {
+    accepts(
+        "-ERR user_script:1: a\rb script: 1f\r\n-\r\r\r\n:1\r\n",
+        &["-ERR user_script:1: a\\rb script: 1f", "-\\r\\r", ":1"],
+    );
+    rejects("-".to_owned() + &"\r".repeat(70_000), LineLimit, 0);
 }
 
 /// Redis 8.2 sends this if a script fails, and modules if they describe an index

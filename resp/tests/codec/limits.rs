@@ -227,3 +227,27 @@ fn a_reset_decoder_starts_anew() {
     decoder.reset();
     assert_eq!(frame_len(&mut decoder, b"+OK\r\n"), Ok(Some(5)));
 }
+
+/// The fast path reads lines of up to 1,024 bytes.
+#[test]
+fn a_line_that_is_one_byte_too_long_for_the_frame() {
+    for frame in 1_020..1_030 {
+        let limits = DecodeLimits {
+            frame,
+            ..DecodeLimits::DEFAULT
+        };
+        let line = |len: usize| format!("+{}\r\n", "x".repeat(len - 3));
+        accepts_within(limits, line(frame));
+        rejects_within(limits, line(frame + 1), FrameLimit, 0);
+    }
+}
+
+#[test]
+fn the_limit_for_frames_also_ends_an_endless_line() {
+    let limits = DecodeLimits {
+        frame: 64,
+        line: usize::MAX,
+        ..DecodeLimits::DEFAULT
+    };
+    rejects_within(limits, "+".to_owned() + &"x".repeat(65), FrameLimit, 0);
+}

@@ -70,7 +70,7 @@ fn every_reply_can_be_written_again() {
         // details that a proxy could lose without notice
         "|1\r\n+ttl\r\n:3600\r\n$1\r\na\r\n",
         "|1\r\n+a\r\n:1\r\n|0\r\n*1\r\n|1\r\n+b\r\n:2\r\n:3\r\n",
-        "-ERR user_script:1: x\ny\r\n",
+        "-ERR user_script:1: x\ny\rz\r\r\n",
         "*1\r\n+card: 3\nmin: 1\r\n",
     ];
     let pairs = PAIRS.into_iter().flat_map(|(one, other)| [one, other]);
@@ -83,6 +83,18 @@ fn every_reply_can_be_written_again() {
         let reply = decoder.decode(stream.as_bytes()).unwrap().unwrap();
         encode::reply(&mut out, reply, Protocol::Resp3);
         assert_eq!(out, stream.repeat(2));
+    }
+}
+
+/// the replies to an aborted `EXEC`, and to `GEOPOS` for an unknown member
+#[test]
+fn a_null_array_stays_an_array_in_resp2() {
+    for stream in ["*-1\r\n", "*2\r\n*-1\r\n$-1\r\n"] {
+        let mut out = BytesMut::new();
+        encode::reply(&mut out, frame(stream).as_reply(), Protocol::Resp2);
+        assert_eq!(out, stream);
+        assert_eq!(frame(stream).bytes(), stream.as_bytes());
+        assert_eq!(frame(stream), frame(&stream.replace("*-1", "_")));
     }
 }
 
@@ -105,10 +117,9 @@ fn no_text_ends_its_line() {
     for value in texts {
         let mut out = BytesMut::new();
         encode::value(&mut out, value, Protocol::Resp3);
-        assert_eq!(
-            out.windows(2).position(|end| end == b"\r\n"),
-            Some(out.len() - 2)
-        );
+        // some clients end a line at the first LF
+        let end = out.iter().position(|byte| b"\r\n".contains(byte));
+        assert_eq!(end, Some(out.len() - 2));
     }
 }
 
