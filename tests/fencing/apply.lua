@@ -1,5 +1,6 @@
 -- Writes a value, unless a later holder of the lock has written it: for data in Redis that a lock protects.
--- KEYS: value, highest token so far. ARGV: token, value [, expiry of the value in ms].
+-- KEYS: value, highest token so far. ARGV: token [, value [, expiry of the value in ms]].
+-- Without a value, it only stores the token. Call it that way before you read the value.
 -- {1, token}: written. {0, highest}: refused, because that token has written.
 -- An equal token is the same holder, which writes again. The highest token is stored first and never expires: if a
 -- write fails in the middle, or the value expires, a stale write is still refused.
@@ -17,7 +18,7 @@ end
 redis.call('SET', KEYS[2], ARGV[1])
 if ARGV[3] then
   redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3])
-else
+elseif ARGV[2] then
   redis.call('SET', KEYS[1], ARGV[2])
 end
 return {1, token}

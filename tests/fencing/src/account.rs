@@ -5,13 +5,16 @@ use std::path::Path;
 use quorlock_tokio::FencingToken;
 use rusqlite::{Connection, Result, named_params};
 
-/// Writes the row unless the holder of a newer lease has: then it changes no row.
+/// Stores the token and reads the row, unless a later holder has stored its token.
+const READ: &str = "UPDATE account SET fence = :token \
+                    WHERE id = :id AND fence <= :token RETURNING balance";
+/// Writes the row, unless a later holder has stored its token.
 const FENCED: &str = "UPDATE account SET balance = :balance, fence = :token \
                       WHERE id = :id AND fence <= :token";
 /// The same without the comparison.
 const UNFENCED: &str = "UPDATE account SET balance = :balance, fence = :token WHERE id = :id";
 
-/// The only account that there is.
+/// The only account.
 const ID: i64 = 1;
 
 /// A connection to the database with the account.
@@ -21,7 +24,7 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Makes the database, with an account that nobody has written yet.
+    /// Creates the database with one account.
     ///
     /// # Errors
     /// The database's.
@@ -46,7 +49,16 @@ impl Account {
         })
     }
 
-    /// What is in the account.
+    /// Reads the balance in order to change it. From now on, the database refuses lower tokens.
+    ///
+    /// # Errors
+    /// The database's. It finds no row if a later holder has stored its token.
+    pub(crate) fn read(&self, token: FencingToken) -> Result<i64> {
+        let values = named_params! { ":id": ID, ":token": number(token) };
+        self.connection.query_row(READ, values, |row| row.get(0))
+    }
+
+    /// Reads the balance without a lock.
     ///
     /// # Errors
     /// The database's.
@@ -60,21 +72,25 @@ impl Account {
     /// # Errors
     /// The database's.
     pub(crate) fn write(&self, balance: i64, token: FencingToken) -> Result<usize> {
-        // below 2^53: no token is cut off
-        let token = i64::try_from(token.get()).unwrap_or(i64::MAX);
-        let values = named_params! { ":id": ID, ":balance": balance, ":token": token };
+        let values = named_params! { ":id": ID, ":balance": balance, ":token": number(token) };
         self.connection.execute(self.update, values)
     }
 }
 
+/// Tokens are below 2^53, so each one fits.
+fn number(token: FencingToken) -> i64 {
+    token.get().cast_signed()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::FENCED;
+    use super::{FENCED, READ};
 
     #[test]
-    fn the_page_on_fencing_shows_this_statement() {
+    fn the_page_on_fencing_shows_these_statements() {
         let page = include_str!("../../../core/docs/fencing.md");
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words(page).contains(&words(FENCED)));
+        assert!(words(page).contains(&words(READ)));
     }
 }

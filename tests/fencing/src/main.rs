@@ -7,6 +7,7 @@
 //! ```text
 //! cargo run -p quorlock-fencing                  # Ann's write changes no row
 //! cargo run -p quorlock-fencing -- --unfenced    # without tokens Bob's update is lost
+//! cargo run -p quorlock-fencing -- --early       # Ann wakes up between Bob's read and his write
 //! ```
 
 mod account;
@@ -30,10 +31,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 fn main() -> Outcome<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    let fenced = match arguments.as_slice() {
-        [] => true,
-        [word] if word == "--unfenced" => false,
-        _ => return Err("usage: quorlock-fencing [--unfenced]".into()),
+    let (fenced, early) = match arguments.as_slice() {
+        [] => (true, false),
+        [word] if word == "--unfenced" => (false, false),
+        [word] if word == "--early" => (true, true),
+        _ => return Err("usage: quorlock-fencing [--unfenced | --early]".into()),
     };
     let start = |_| Server::start(ServerConfig::default(), "127.0.0.1:0");
     let nodes: Vec<Server> = (0..5).map(start).collect::<Result<_, _>>()?;
@@ -41,14 +43,14 @@ fn main() -> Outcome<()> {
     let path = directory.path().join("accounts.db");
     Account::create(&path, 100)?;
 
-    let (ann_has_read, bob_may_start) = mpsc::channel();
-    let (bob_has_written, ann_wakes) = mpsc::channel();
+    let (to_bob, from_ann) = mpsc::channel();
+    let (to_ann, from_bob) = mpsc::channel();
     let (nodes, path) = (nodes.as_slice(), path.as_path());
     thread::scope(|scope| {
         // Each owns its ends of the channels: when one of them fails, the other one hears of it.
         let threads = [
-            scope.spawn(move || ann(nodes, path, fenced, &ann_has_read, &ann_wakes)),
-            scope.spawn(move || bob(nodes, path, fenced, &bob_may_start, &bob_has_written)),
+            scope.spawn(move || ann(nodes, path, fenced, &to_bob, &from_bob)),
+            scope.spawn(move || bob(nodes, path, (fenced, early), &to_ann, &from_ann)),
         ];
         threads.into_iter().try_for_each(|thread| {
             thread
@@ -66,21 +68,23 @@ fn ann(
     nodes: &[Server],
     path: &Path,
     fenced: bool,
-    has_read: &Sender<()>,
-    wakes: &Receiver<()>,
+    to_bob: &Sender<()>,
+    from_bob: &Receiver<()>,
 ) -> Outcome<()> {
     let account = Account::open(path, fenced)?;
     alone(async {
         let (client, guard) = lock(nodes).await?;
         let token = guard.token().ok_or("a lock without a token")?;
-        let balance = account.balance()?;
+        let balance = account.read(token)?;
         println!("Ann holds the lock, token {token}, and reads {balance}");
-        has_read.send(())?;
-        // Blocks the runtime with all that it does, extending the lease and telling of its loss as well: as a process
-        // that is stopped, a machine that is suspended or a long collection of garbage does.
-        wakes.recv()?;
+        to_bob.send(())?;
+        // This blocks the runtime, like a stopped process or a suspended machine. So the client neither renews the lease
+        // nor reports its loss.
+        from_bob.recv()?;
         let rows = account.write(balance - 30, token)?;
         println!("Ann wakes up and writes {}: {rows} rows", balance - 30);
+        // Bob may have ended already
+        let _ = to_bob.send(());
         println!("Ann's release: {}", guard.release().await);
         client.close(PATIENCE).await;
         Ok(())
@@ -91,22 +95,28 @@ fn ann(
 fn bob(
     nodes: &[Server],
     path: &Path,
-    fenced: bool,
-    may_start: &Receiver<()>,
-    has_written: &Sender<()>,
+    (fenced, early): (bool, bool),
+    to_ann: &Sender<()>,
+    from_ann: &Receiver<()>,
 ) -> Outcome<()> {
     let account = Account::open(path, fenced)?;
-    may_start.recv()?;
+    from_ann.recv()?;
     alone(async {
         let (client, guard) = lock(nodes).await?;
         let token = guard.token().ok_or("a lock without a token")?;
-        let balance = account.balance()?;
+        let balance = account.read(token)?;
         println!("Bob holds the lock, token {token}, and reads {balance}");
+        if early {
+            to_ann.send(())?;
+            from_ann.recv()?;
+        }
         let rows = account.write(balance + 50, token)?;
         println!("Bob writes {}: {rows} rows", balance + 50);
         println!("Bob's release: {}", guard.release().await);
         client.close(PATIENCE).await;
-        has_written.send(())?;
+        if !early {
+            to_ann.send(())?;
+        }
         Ok(())
     })
 }

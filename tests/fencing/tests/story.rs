@@ -25,6 +25,14 @@ fn the_write_of_a_paused_holder_changes_no_row() {
     assert_tells(&text, "in the end the balance is 150\n");
 }
 
+/// If Ann's write succeeded, Bob would overwrite it.
+#[test]
+fn a_late_write_changes_no_row_after_the_next_holder_has_read() {
+    let text = told(&["--early"]);
+    assert_tells(&text, "writes 70: 0 rows\n");
+    assert!(text.find("Ann wakes up") < text.find("Bob writes 150: 1 rows"));
+}
+
 #[test]
 fn an_update_is_lost_where_tokens_are_not_compared() {
     let text = told(&["--unfenced"]);

@@ -17,6 +17,7 @@ use quorlock_tests::servers::{Options, Server};
 on_each_make!(
     a_stale_write_is_refused,
     a_stale_write_is_refused_after_the_value_has_expired,
+    a_stale_write_is_refused_before_the_next_holder_writes,
     a_write_without_a_token_is_refused,
     nothing_is_written_if_tokens_can_not_be_compared,
 );
@@ -84,6 +85,15 @@ fn a_stale_write_is_refused_after_the_value_has_expired(plain: &Options) {
     assert_eq!(text(&mut connection, KEY), None);
     assert_eq!(answer(&write(&mut connection, 0, &["stale"])), (0, 1));
     assert_eq!(text(&mut connection, KEY), None);
+}
+
+fn a_stale_write_is_refused_before_the_next_holder_writes(plain: &Options) {
+    let server = Server::start(plain);
+    let mut connection = Connection::to(&server);
+    assert_eq!(answer(&write(&mut connection, 0, &["first"])), (1, 0));
+    assert_eq!(answer(&write(&mut connection, 1, &[])), (1, 1));
+    assert_eq!(answer(&write(&mut connection, 0, &["stale"])), (0, 1));
+    assert_eq!(text(&mut connection, KEY).as_deref(), Some("first"));
 }
 
 fn a_write_without_a_token_is_refused(plain: &Options) {

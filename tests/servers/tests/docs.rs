@@ -41,7 +41,7 @@ fn script() -> String {
 
 /// Writes `text` with this token. Returns the status of the script.
 fn write(directory: &Path, script: &str, token: &str, text: &str) -> Option<i32> {
-    fs::write(directory.join("report.new"), text).unwrap();
+    fs::write(directory.join(format!("report.new.{token}")), text).unwrap();
     let status = Command::new("sh")
         .args(["-c", script])
         .current_dir(directory)
@@ -65,6 +65,14 @@ fn the_script_for_files_refuses_a_stale_write() {
     assert_ne!(write("1795322920898290", "without its token"), Some(0));
     let report = fs::read_to_string(directory.path().join("report")).unwrap();
     assert_eq!(report, "again");
+}
+
+#[test]
+fn the_script_for_files_writes_nothing_if_the_highest_token_can_not_be_read() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::create_dir(directory.path().join("report.fence")).unwrap();
+    assert_ne!(write(directory.path(), &script(), "1", "stale"), Some(0));
+    assert!(!directory.path().join("report").exists());
 }
 
 /// All files in a directory, by their paths in the repository, in order. Subdirectories come last.
