@@ -29,7 +29,9 @@ pub enum Placement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// The key, or its hash tag if it has one, does not end with a number, which [`Placement::Modulo`] needs.
-    #[error("placement by modulo needs a key that ends with a number, such as job-17")]
+    #[error(
+        "placement by modulo needs a number at the end of the key or of its hash tag, as in job-17"
+    )]
     NoNumber,
     /// There are no shards.
     #[error("there is no shard")]

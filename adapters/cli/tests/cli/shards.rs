@@ -74,7 +74,7 @@ fn the_environment_names_them_too() {
         (with_shards(&["status"]), "there are several shards"),
         (
             with_shards(&["status", "job"]),
-            "needs a key that ends with a number",
+            "needs a number at the end of the key",
         ),
     ] {
         let outcome = outcome(wrong);
