@@ -1,6 +1,8 @@
 //! The core in an event loop of one's own: `drive` is all that mio needs.
 //!
-//! `cargo run -p quorlock-core --example mio -- FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]`
+//! `cargo run -p quorlock-core --example mio -- FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]`
+//!
+//! It takes no host names, because looking one up would block the loop.
 #![allow(
     clippy::cast_possible_truncation,
     clippy::disallowed_methods,

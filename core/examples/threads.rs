@@ -73,7 +73,8 @@ fn drive(
     (news, inbox): (&Sender<News>, &Receiver<News>),
     told: &Sender<Event>,
 ) -> Result<Infallible, Failure> {
-    let mut streams: HashMap<Conn, TcpStream> = HashMap::new();
+    // `None` while its thread connects
+    let mut streams: HashMap<Conn, Option<TcpStream>> = HashMap::new();
     loop {
         let until = loop {
             match client.poll() {
@@ -82,6 +83,7 @@ fn drive(
                         .get(conn.node().index())
                         .ok_or("no such node")?
                         .clone();
+                    streams.insert(conn, None);
                     let news = news.clone();
                     thread::spawn(move || {
                         let Err(error) = read(conn, &address, &news);
@@ -90,14 +92,15 @@ fn drive(
                 }
                 Output::Disconnect(conn) => {
                     // the thread that reads from it ends as well
-                    let stream = streams.remove(&conn);
+                    let stream = streams.remove(&conn).flatten();
                     stream.map(|stream| stream.shutdown(Shutdown::Both));
                 }
                 Output::Event(event) => told.send(event)?,
                 // dead connections are replaced without it as well, only later
                 Output::Probe(_) => {}
                 Output::Write(conn) => {
-                    let stream = streams.get_mut(&conn).ok_or("no such stream")?;
+                    let stream = streams.get_mut(&conn).and_then(Option::as_mut);
+                    let stream = stream.ok_or("no such stream")?;
                     // a failed write is followed by a failed read
                     let _ = client.write(conn, |bytes| stream.write(bytes));
                 }
@@ -117,10 +120,14 @@ fn drive(
                     client.handle_disconnected(now, conn, &error.to_string());
                     streams.remove(&conn);
                 }
-                News::Connected(conn, stream) => {
-                    streams.insert(conn, stream);
-                    client.handle_connected(now, conn);
-                }
+                News::Connected(conn, stream) => match streams.get_mut(&conn) {
+                    Some(place) => {
+                        *place = Some(stream);
+                        client.handle_connected(now, conn);
+                    }
+                    // the client no longer waits for this connection
+                    None => drop(stream.shutdown(Shutdown::Both)),
+                },
                 News::Order(order) => order.carry_out(&mut client, now)?,
                 News::Received(conn, bytes) => client.handle_input(now, conn, &bytes),
             }

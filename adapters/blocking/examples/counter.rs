@@ -5,7 +5,7 @@ use core::error::Error;
 use core::time::Duration;
 use std::path::Path;
 use std::time::Instant;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use quorlock_blocking::{BlockingClient, Verdict, builder};
 
@@ -23,8 +23,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut done = 0;
     while done < times {
         let guard = client.lock(key.as_encoded_bytes()).ttl(lease).acquire()?;
-        let text = fs::read_to_string(&file).unwrap_or_default();
-        let number: u64 = text.trim().parse().unwrap_or(0);
+        let number: u64 = match fs::read_to_string(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            text => text?.trim().parse()?,
+        };
         let writes = guard.lost_within(hold).is_none();
         if writes {
             fs::write(&file, format!("{}\n", number + 1))?;

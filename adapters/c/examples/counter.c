@@ -2,7 +2,7 @@
  *
  *   cargo build --release -p quorlock-c
  *   cc -I adapters/c adapters/c/examples/counter.c target/release/libquorlock_c.a -lm -o counter
- *   ./counter FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]
+ *   ./counter FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]
  *
  * If the servers have a password, set REDIS_PASSWORD to it. */
 #define _GNU_SOURCE
@@ -39,17 +39,20 @@ static void hang_up(int node) {
     sockets[node].fd = -1;
 }
 
-/* Starts to connect to `host:port`. If that fails, the client tries again after a timeout. */
+static void fail(const char *subject, const char *reason) {
+    fprintf(stderr, "%s: %s\n", subject, reason);
+    exit(1);
+}
+
+/* Starts to connect to `ip:port`. If that fails, the client tries again after a timeout. This takes no host name, because
+ * looking one up would block the loop. */
 static void dial(int node, const char *address) {
     char host[256];
     const char *colon = strrchr(address, ':');
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found = NULL;
-    if (!colon || (size_t)(colon - address) >= sizeof host)
-        return;
-    memcpy(host, address, (size_t)(colon - address));
-    host[colon - address] = 0;
-    if (getaddrinfo(host, colon + 1, &hints, &found))
-        return;
+    struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, *found = NULL;
+    snprintf(host, sizeof host, "%.*s", colon ? (int)(colon - address) : 0, address);
+    if (!colon || getaddrinfo(host, colon + 1, &hints, &found))
+        fail(address, "expected IP:PORT");
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd >= 0) {
         /* a command is one small write that must not wait for the next one */
@@ -92,20 +95,22 @@ static void hear(struct quorlock *client, int node) {
     }
 }
 
-/* Writes `number` to the file unless it is negative, and returns the old number. */
-static long add(const char *path, long number) {
+/* The number in the file, or 0 if there is no file yet. */
+static long load(const char *path) {
+    long number;
     FILE *file = fopen(path, "r");
-    long old = 0;
-    if (file) {
-        if (fscanf(file, "%ld", &old) != 1)
-            old = 0;
-        fclose(file);
-    }
-    if (number >= 0 && (file = fopen(path, "w"))) {
-        fprintf(file, "%ld\n", number);
-        fclose(file);
-    }
-    return old;
+    if (!file && errno == ENOENT)
+        return 0;
+    if (!file || fscanf(file, "%ld", &number) != 1)
+        fail(path, "can't read a number");
+    fclose(file);
+    return number;
+}
+
+static void store(const char *path, long number) {
+    FILE *file = fopen(path, "w");
+    if (!file || fprintf(file, "%ld\n", number) < 0 || fclose(file))
+        fail(path, strerror(errno));
 }
 
 /* Asks for the lock. Without this check, a lease that is too long would mean that no answer ever comes. */
@@ -120,7 +125,7 @@ int main(int argc, char **argv) {
     uint8_t random[24];
     int count = argc - 5, has_written = 0;
     if (count < 1 || count > MAX_NODES || getrandom(random, sizeof random, 0) != sizeof random) {
-        fprintf(stderr, "usage: counter FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]\n");
+        fprintf(stderr, "usage: counter FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]\n");
         return 64;
     }
     const char *path = argv[1], *slash = strrchr(path, '/'), *key = slash ? slash + 1 : path;
@@ -152,7 +157,7 @@ int main(int argc, char **argv) {
             quorlock_write(client, next.conn, sink, &sockets[next.node]);
             continue;
         case QUORLOCK_ACQUIRED:
-            number = add(path, -1);
+            number = load(path);
             has_written = 0;
             lock = next.lock;
             held_until = now() + hold;
@@ -188,7 +193,7 @@ int main(int argc, char **argv) {
         /* all events are known by now, and none of them says that the lock is lost */
         if (now() >= held_until) {
             held_until = UINT64_MAX;
-            add(path, number + 1);
+            store(path, number + 1);
             has_written = 1;
             times--;
             asked = now();

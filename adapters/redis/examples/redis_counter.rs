@@ -5,7 +5,7 @@ use core::error::Error;
 use core::time::Duration;
 use std::path::Path;
 use std::time::Instant;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use quorlock_redis::Verdict;
 use redis::Client;
@@ -37,11 +37,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .ttl(lease)
             .acquire()
             .await?;
-        let number: u64 = fs::read_to_string(&file)
-            .unwrap_or_default()
-            .trim()
-            .parse()
-            .unwrap_or(0);
+        let number: u64 = match fs::read_to_string(&file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            text => text?.trim().parse()?,
+        };
         let writes = guard.run(tokio::time::sleep(hold)).await.is_ok();
         if writes {
             fs::write(&file, format!("{}\n", number + 1))?;

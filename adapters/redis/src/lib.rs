@@ -7,8 +7,9 @@
 //! let client = quorlock_redis::builder([("10.0.0.1", connection)])?.build()?;
 //! let guard = client.lock("invoice-7").acquire().await?;
 //! guard.run(async { /* .. */ }).await?; // stops the work if the lock is lost
-//! println!("{}", guard.release().await); // the result, and the answer of each node
-//! # Ok(())
+//! let release = guard.release().await;
+//! println!("{release}"); // the result, and the answer of each node
+//! release.lost.map_or(Ok(()), |lost| Err(lost.into())) // the release may show that the lock was lost
 //! # }
 //! ```
 //!

@@ -24,9 +24,10 @@ async fn hold() -> Result<(), Box<dyn Error>> {
         Ok(_) => println!("done after {} extensions", guard.extension().count),
         Err(lost) => println!("stopped: {lost}"),
     }
-    println!("{}", guard.release().await);
+    let release = guard.release().await;
+    println!("{release}");
 
     let report = client.close(Duration::from_secs(2)).await;
     println!("not confirmed: {}", report.unconfirmed);
-    Ok(())
+    release.lost.map_or(Ok(()), |lost| Err(lost.into()))
 }

@@ -21,9 +21,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Ok(()) => println!("done after {} extensions", guard.extension().count),
         Err(lost) => println!("stopped: {lost}"),
     }
-    println!("{}", guard.release().await);
+    let release = guard.release().await;
+    println!("{release}");
 
     let report = client.close(Duration::from_secs(2)).await;
     println!("not confirmed: {}", report.unconfirmed);
-    Ok(())
+    release.lost.map_or(Ok(()), |lost| Err(lost.into()))
 }

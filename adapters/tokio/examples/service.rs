@@ -3,6 +3,10 @@
 //!
 //! `POST /accounts/NAME` adds 1 to the number in the file NAME. `/metrics` is for Prometheus, and `/ready` says whether
 //! enough nodes vote. On SIGTERM, the service finishes the current requests and releases its locks.
+//!
+//! Status 503 means that nothing was changed, so the caller may repeat the request. After status 500, the account may have
+//! changed. The files do not compare fencing tokens, so a replica that is paused just before it writes can still overwrite a
+//! later change. `core/docs/fencing.md` shows how to prevent that.
 
 use core::error::Error;
 use core::time::Duration;
@@ -37,27 +41,31 @@ async fn add(
         let words = "the name of an account may only have letters and digits";
         return Err((StatusCode::BAD_REQUEST, words.to_owned()));
     }
-    let busy = |error: &dyn Error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string());
-    let broken = |error: io::Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
-    let file = service.directory.join(&account);
     let lock = service.client.lock(format!("account:{account}"));
     let guard = lock.acquire_within(Duration::from_secs(10)).await;
-    let guard = guard.map_err(|error| busy(&error))?;
-    let change = async {
-        let number: u64 = fs::read_to_string(&file)
-            .unwrap_or_default()
-            .parse()
-            .unwrap_or(0);
-        // for example, a request to another service
-        tokio::time::sleep(Duration::from_millis(1)).await;
-        fs::write(&file, (number + 1).to_string())?;
-        Ok(number + 1)
-    };
-    let changed = guard.run(change).await.map_err(|lost| busy(&lost))?;
+    let guard = guard.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+    let file = service.directory.join(&account);
+    let changed = guard.run(increment(file)).await;
+    let changed = changed.map_err(|lost| failed(&lost))?;
     if let Some(lost) = guard.release().await.lost {
-        return Err(busy(&lost));
+        return Err(failed(&lost));
     }
-    Ok(changed.map_err(broken)?.to_string())
+    Ok(changed.map_err(|error| failed(&error))?.to_string())
+}
+
+async fn increment(file: PathBuf) -> io::Result<u64> {
+    let number: u64 = match fs::read_to_string(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+        text => text?.trim().parse().map_err(io::Error::other)?,
+    };
+    // for example, a request to another service
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    // a crash or a full disk must not leave half a file
+    let new = file.with_extension("new");
+    fs::write(&new, (number + 1).to_string())?;
+    fs::rename(new, file)?;
+    Ok(number + 1)
 }
 
 async fn ready(State(service): State<Service>) -> Result<&'static str, Failure> {

@@ -6,7 +6,7 @@ use core::error::Error;
 use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::{env, fs};
+use std::{env, fs, io};
 
 use quorlock_clock::Clock;
 use quorlock_core::event::{Acquired, Verdict};
@@ -98,8 +98,10 @@ impl Work {
                     _ => {}
                 }
             };
-            let text = fs::read_to_string(&self.file).unwrap_or_default();
-            let number: u64 = text.trim().parse().unwrap_or(0);
+            let number: u64 = match fs::read_to_string(&self.file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                text => text?.trim().parse()?,
+            };
             let writes = self.is_held(clock, valid_until, events)?;
             if writes {
                 fs::write(&self.file, format!("{}\n", number + 1))?;

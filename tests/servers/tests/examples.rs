@@ -260,6 +260,24 @@ fn fails_if_the_release_shows_a_loss(program: &Path) {
     assert_eq!(client.wait().unwrap().code(), Some(1));
 }
 
+fn fails_if_the_file_can_not_be_used(program: &Path) {
+    let directory = tempfile::tempdir().unwrap();
+    let servers = servers(1);
+    let damaged = directory.path().join("damaged");
+    fs::write(&damaged, "seven").unwrap();
+    for file in [&damaged, &directory.path().join("missing/counter")] {
+        let work = Work {
+            file,
+            times: 1,
+            hold: Duration::ZERO,
+            lease: Duration::from_secs(1),
+            nodes: &addresses(&servers),
+        };
+        assert_eq!(start(program, &work).wait().unwrap().code(), Some(1));
+    }
+    assert_eq!(fs::read_to_string(damaged).unwrap(), "seven");
+}
+
 /// The round trip to the nodes takes 60 ms.
 fn releases_in_one_round_trip(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
@@ -315,6 +333,11 @@ macro_rules! examples {
             }
 
             #[test]
+            fn fails_if_the_file_can_not_be_used() {
+                super::fails_if_the_file_can_not_be_used(&$program);
+            }
+
+            #[test]
             fn releases_in_one_round_trip() {
                 super::releases_in_one_round_trip(&$program);
             }
@@ -353,7 +376,7 @@ fn counter(port: u16, name: &str) -> u64 {
 
 /// The file of the account is a pipe, so the request waits under its lock until the key is deleted.
 #[test]
-fn a_request_fails_if_its_key_was_deleted() {
+fn a_request_fails_if_its_key_was_deleted_or_its_file_is_damaged() {
     let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
     let (port, directory) = (ports::free(), tempfile::tempdir().unwrap());
     let file = directory.path().join("a");
@@ -373,14 +396,21 @@ fn a_request_fails_if_its_key_was_deleted() {
         thread::sleep(Duration::from_millis(20));
     }
     let asking = thread::spawn(move || ask(port, "POST", "/accounts/a"));
-    let pipe = fs::File::create(&file).unwrap();
+    let mut pipe = fs::File::create(&file).unwrap();
     Connection::to(&server).call(&["DEL", "account:a"]);
+    pipe.write_all(b"7\n").unwrap();
     drop(pipe);
-    fs::read(&file).unwrap();
     let answer = asking.join().unwrap();
+    let damaged = directory.path().join("b");
+    fs::write(&damaged, "seven").unwrap();
+    let refused = ask(port, "POST", "/accounts/b");
     replica.kill().unwrap();
     replica.wait().unwrap();
-    assert!(matches!(answer, Some((503, _))), "{answer:?}");
+    // 503 would invite the caller to repeat a change that was made
+    assert!(matches!(answer, Some((500, _))), "{answer:?}");
+    assert_eq!(fs::read_to_string(file).unwrap(), "8");
+    assert!(matches!(refused, Some((500, _))), "{refused:?}");
+    assert_eq!(fs::read_to_string(damaged).unwrap(), "seven");
 }
 
 #[test]
