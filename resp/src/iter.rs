@@ -143,8 +143,6 @@ impl PartialEq for Items<'_> {
                 a.tag == b.tag
                     && a.len == b.len
                     && match a.tag {
-                        // the value only says in which form it was sent
-                        Tag::Null => true,
                         Tag::Integer | Tag::Boolean | Tag::Double => a.value == b.value,
                         Tag::Simple
                         | Tag::Error
@@ -152,7 +150,13 @@ impl PartialEq for Items<'_> {
                         | Tag::BulkError
                         | Tag::BigNumber
                         | Tag::Verbatim => a.text_in(self.frame) == b.text_in(other.frame),
-                        Tag::Array | Tag::Set | Tag::Push | Tag::Map | Tag::Attribute => true,
+                        // the value of a null only says in which form it was sent
+                        Tag::Null
+                        | Tag::Array
+                        | Tag::Set
+                        | Tag::Push
+                        | Tag::Map
+                        | Tag::Attribute => true,
                     }
             })
     }
