@@ -207,6 +207,9 @@ pub(super) fn check_verdict(client: usize, released: &Released, facts: Facts) ->
     } = facts;
     let report = &released.report;
     let wrong = match released.verdict {
+        Verdict::Unverified { .. } | Verdict::Verified if lost => {
+            Some("it had reported the loss".to_owned())
+        }
         Verdict::Verified => (holding >= needed).then(|| format!("{holding} nodes still have it")),
         Verdict::ExpiredEarlier => {
             let had = report.released.union(report.unknown).len();
@@ -445,6 +448,11 @@ mod verdict_tests {
             let report = report(3, 0);
             assert_eq!(told(Verdict::Verified, report, holding, false), is_true);
         }
+    }
+
+    #[test]
+    fn i07_verified_after_a_loss_is_seen() {
+        assert!(!told(Verdict::Verified, report(3, 0), 0, true));
     }
 
     #[test]

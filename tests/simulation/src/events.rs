@@ -100,6 +100,10 @@ impl World<'_> {
             .map(|node| participant.peer(node).server);
         let guarded = self.plan.settings.restart_check;
         self.rounds.check_grants(owner, granted, guarded)?;
+        if acquired.token.is_none() && self.plan.settings.tokens {
+            let what = format!("client {client} was granted a lock without a token");
+            return Err(Invariant::TokensRise.broken(what));
+        }
         let until = participant.clock.when(acquired.valid_until);
         let life = participant.life;
         let lock = acquired.lock;

@@ -20,9 +20,10 @@ pub enum Invariant {
     Progress,
     /// I7: the verdict on a release is true on the nodes.
     TrueVerdicts,
-    /// I8: a key expires one lease after its last renewal.
+    /// I8: a key expires within the lease that its last renewal asked for. Not checked on a node whose clock has jumped.
     DeadHoldersFree,
-    /// I9: a client that has handled its timeout does not ask for another timeout at the same time.
+    /// I9: a client that has handled its timeout does not ask for another timeout at the same time. Not checked for busy
+    /// clients, or with a low limit for commands in flight.
     TimersAdvance,
     /// I11: the events of a lock come in order: the grant, then extensions, then one end.
     EventOrder,

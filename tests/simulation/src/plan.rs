@@ -206,6 +206,11 @@ pub enum FaultKind {
         /// The node, by number.
         node: usize,
     },
+    /// A node loses its scripts, as by `SCRIPT FLUSH`. Its connections stay open.
+    ForgetScripts {
+        /// The node, by number.
+        node: usize,
+    },
     /// Messages are held back: a partition if there are many clients and nodes, a slow link if there are few.
     Hold {
         /// The clients.

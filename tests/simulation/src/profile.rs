@@ -14,7 +14,7 @@ use super::plan::{
 /// A kind of plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// The clocks of nodes jump. No setting protects against that.
+    /// The clocks of nodes jump. The restart check does not notice every jump forward, for example not before a client connects.
     ClockJumps,
     /// As `Safe`, on a Redis Cluster whose slots move and whose replicas take over. A grant counts only if the replica has the
     /// lock.
@@ -31,6 +31,9 @@ pub enum Profile {
     FailoversUnheard,
     /// As `Safe`, but nodes serve waiters in the order in which they came.
     Fair,
+    /// One of `Cluster`, `Failovers`, `Safe` and `Strict`, with features that these keep apart: fair queues, two keys in one hash
+    /// slot, and failovers with a restart check. Nodes also lose their scripts and get commands twice, and their clocks jump back.
+    Mixed,
     /// Clocks run up to a fifth too fast or too slowly, and clients allow for no drift.
     NoDriftAllowance,
     /// One of the profiles in which all invariants hold, but nodes forbid commands as managed services do, and
@@ -64,12 +67,15 @@ const HEARD_WITHIN: Duration = Duration::from_millis(100);
 /// How long a place in a queue lasts. Most leases are longer.
 const PLACE: Duration = Duration::from_millis(200);
 
+/// A key in the hash slot of key 0.
+const SLOT_MATE: usize = 4;
+
 /// The end of operations and faults in a random plan.
 const QUIET: Duration = Duration::from_secs(8);
 
 impl Profile {
     /// All profiles.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::ClockJumps,
         Self::Cluster,
         Self::ClusterUnheard,
@@ -77,6 +83,7 @@ impl Profile {
         Self::Failovers,
         Self::FailoversUnheard,
         Self::Fair,
+        Self::Mixed,
         Self::NoDriftAllowance,
         Self::Restricted,
         Self::Safe,
@@ -97,6 +104,7 @@ impl Profile {
             Self::Failovers => "failovers",
             Self::FailoversUnheard => "failovers-unheard",
             Self::Fair => "fair",
+            Self::Mixed => "mixed",
             Self::NoDriftAllowance => "no-drift-allowance",
             Self::Restricted => "restricted",
             Self::Safe => "safe",
@@ -115,6 +123,7 @@ impl Profile {
             | Self::Crowded
             | Self::Failovers
             | Self::Fair
+            | Self::Mixed
             | Self::Restricted
             | Self::Safe
             | Self::Strict
@@ -139,6 +148,9 @@ impl Profile {
     pub fn plan(self, seed: u64) -> Plan {
         if self == Self::Crowded {
             return crowded(seed);
+        }
+        if self == Self::Mixed {
+            return mixed(seed);
         }
         if self == Self::Restricted {
             return restricted(seed);
@@ -205,6 +217,7 @@ impl Profile {
             | Self::ClusterUnheard
             | Self::Crowded
             | Self::Fair
+            | Self::Mixed
             | Self::Restricted
             | Self::Safe
             | Self::Tickets
@@ -272,6 +285,47 @@ impl Profile {
             ahead_us: random.i64(-ahead..=ahead),
         }
     }
+}
+
+/// A plan of [`Profile::Mixed`].
+fn mixed(seed: u64) -> Plan {
+    use Profile::{Cluster, Failovers, Safe, Strict};
+    let mut random = Rng::with_seed(seed.rotate_left(24));
+    let base = *pick(&mut random, &[Cluster, Failovers, Safe, Strict]);
+    let mut plan = base.plan(seed);
+    let settings = &mut plan.settings;
+    if base == Failovers {
+        settings.restart_check = *pick(&mut random, &[RestartCheck::Uptime, RestartCheck::Strict]);
+    }
+    let is_fair = random.bool();
+    if is_fair {
+        settings.fairness = Fairness::Queue { place: PLACE };
+    } else if base == Cluster {
+        settings.keys = SLOT_MATE + 1;
+    }
+    for operation in &mut plan.operations {
+        if is_fair {
+            operation.with = None;
+        } else if base == Cluster && operation.key == 0 && random.bool() {
+            operation.with = Some(SLOT_MATE);
+        }
+    }
+    let mut swarm = Swarm::of_nodes(random.fork(), plan.node_clocks.len(), QUIET);
+    swarm.add_half_of(&[(true, 4, Swarm::forget_scripts), (true, 4, Swarm::repeat)]);
+    plan.faults.extend(swarm.faults);
+    if random.bool() {
+        // All clocks jump, one after the other, because a node that stays far behind refuses all tokens. After a larger jump, tokens
+        // may fall if counters are lost.
+        let by_us = -random.i64(1..600_000);
+        for node in 0..plan.node_clocks.len() {
+            let (at, kind) = (
+                millis(&mut random, 1..6_000),
+                FaultKind::ClockJump { node, by_us },
+            );
+            plan.faults.push(Fault { at, kind });
+        }
+    }
+    plan
 }
 
 /// What nodes forbid in [`Profile::Restricted`].
@@ -496,28 +550,14 @@ pub(super) fn faults(
         (clustered, 2, Swarm::failover),
         (clustered, 4, Swarm::lag),
     ];
-    for (possible, most, kind) in kinds {
-        if possible && swarm.random.bool() {
-            for _ in 0..swarm.random.usize(1..=most) {
-                swarm.add(kind);
-            }
-        }
-    }
+    swarm.add_half_of(&kinds);
     swarm.lag_before_failovers();
     swarm.faults
 }
 
 /// Failovers and lagging replicas, which are over by `end`.
 pub(super) fn failovers(seed: u64, nodes: usize, end: Duration) -> Vec<Fault> {
-    let mut swarm = Swarm {
-        random: Rng::with_seed(seed),
-        clients: 0,
-        nodes,
-        end,
-        keys: 0,
-        keeps: true,
-        faults: Vec::new(),
-    };
+    let mut swarm = Swarm::of_nodes(Rng::with_seed(seed), nodes, end);
     let kinds: [(usize, Kind); 2] = [(6, Swarm::failover), (8, Swarm::lag_of_some)];
     for (most, kind) in kinds {
         for _ in 0..swarm.random.usize(1..=most) {
@@ -542,6 +582,30 @@ struct Swarm {
 }
 
 impl Swarm {
+    /// For faults that concern only nodes.
+    const fn of_nodes(random: Rng, nodes: usize, end: Duration) -> Self {
+        Self {
+            random,
+            clients: 0,
+            nodes,
+            keys: 0,
+            end,
+            keeps: true,
+            faults: Vec::new(),
+        }
+    }
+
+    /// Chooses about half of the possible kinds, and adds up to the given number of faults of each.
+    fn add_half_of(&mut self, kinds: &[(bool, usize, Kind)]) {
+        for &(possible, most, kind) in kinds {
+            if possible && self.random.bool() {
+                for _ in 0..self.random.usize(1..=most) {
+                    self.add(kind);
+                }
+            }
+        }
+    }
+
     /// Adds a fault of this kind.
     fn add(&mut self, kind: Kind) {
         let (kind, lasts) = kind(self);
@@ -582,6 +646,16 @@ impl Swarm {
         let by_us = self.random.i64(100_000..1_500_000);
         let by_us = if self.random.bool() { by_us } else { -by_us };
         (FaultKind::ClockJump { node, by_us }, Duration::ZERO)
+    }
+
+    fn forget_scripts(&mut self) -> (FaultKind, Duration) {
+        let node = self.node();
+        (FaultKind::ForgetScripts { node }, Duration::ZERO)
+    }
+
+    fn repeat(&mut self) -> (FaultKind, Duration) {
+        let (node, span, after) = (self.node(), self.span(), self.span());
+        (FaultKind::Repeat { node, span, after }, span + after)
     }
 
     fn cut(&mut self) -> (FaultKind, Duration) {

@@ -370,14 +370,19 @@ impl Server {
 
     /// Deletes all keys.
     pub(super) fn flush(&mut self, now: u64) {
+        self.order(now, &[b"FLUSHALL"]);
+        self.forgot_at = Some(now);
+    }
+
+    /// Executes the command of an operator.
+    pub(super) fn order(&mut self, now: u64, words: &[&[u8]]) {
         let time = self.time(now);
         let connection = self.node.connect().expect("room for a connection");
         let mut input = BytesMut::new();
-        encode::command(&mut input, &[b"FLUSHALL"]);
+        encode::command(&mut input, words);
         self.node
             .handle_input(time, connection, &mut input, &mut BytesMut::new());
         self.node.disconnect(connection);
-        self.forgot_at = Some(now);
     }
 
     pub(super) fn jump(&mut self, by_us: i64) {

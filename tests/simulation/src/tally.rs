@@ -276,12 +276,22 @@ impl Required {
             ("full sockets", tally.full_sockets),
             ("closed without confirmation", tally.closed_early),
         ];
+        let mixed = [
+            ("failovers", tally.failovers),
+            ("partly moved keys", tally.tried_again),
+            ("refused behind a waiter", tally.behind),
+            ("executed again", tally.repeated),
+            ("unknown scripts", tally.unknown_scripts),
+            ("clock jumps", tally.jumps),
+        ];
         let own: &[&[_]] = if profile == Profile::Cluster {
             &[&forgetting, &cluster]
         } else if profile == Profile::Crowded {
             &[&forgetting, &lone, &tickets, &crowded]
         } else if profile == Profile::Failovers {
             &[&lone, &failovers]
+        } else if profile == Profile::Mixed {
+            &[&forgetting, &lone, &mixed]
         } else if profile == Profile::Restricted {
             &[&forgetting, &lone, &restricted]
         } else if profile == Profile::Tickets {

@@ -1,5 +1,7 @@
 //! Carries out the faults of a plan.
 
+use core::time::Duration;
+
 use quorlock_core::NodeSet;
 
 use super::clock::nanos;
@@ -40,6 +42,9 @@ impl World<'_> {
                 self.servers[node].flush(self.now);
                 self.replicate(node);
                 self.record_loss(node);
+            }
+            FaultKind::ForgetScripts { node } => {
+                self.servers[node].order(self.now, &[b"SCRIPT", b"FLUSH"]);
             }
             FaultKind::Hold {
                 clients,
@@ -146,6 +151,7 @@ impl World<'_> {
             | FaultKind::ClockJump { .. }
             | FaultKind::Cut { .. }
             | FaultKind::Flush { .. }
+            | FaultKind::ForgetScripts { .. }
             | FaultKind::Hold { .. }
             | FaultKind::Lag { .. }
             | FaultKind::MoveSlot { .. }
@@ -198,8 +204,7 @@ impl World<'_> {
         let now = self.now;
         let (place, span, label) = match self.plan.faults[fault].kind {
             FaultKind::ClientClose { client, .. } => {
-                recorder.fault(Some(Place::Client(client)), (now, now), "closes");
-                return;
+                (Some(Place::Client(client)), Duration::ZERO, "closes")
             }
             FaultKind::ClientCrash { client, down } => {
                 (Some(Place::Client(client)), down, "crashed")
@@ -222,9 +227,9 @@ impl World<'_> {
                 let label = "dies, replica takes over";
                 (Some(Place::Node(node)), down, label)
             }
-            FaultKind::Flush { node } => {
-                recorder.fault(Some(Place::Node(node)), (now, now), "flushed");
-                return;
+            FaultKind::Flush { node } => (Some(Place::Node(node)), Duration::ZERO, "flushed"),
+            FaultKind::ForgetScripts { node } => {
+                (Some(Place::Node(node)), Duration::ZERO, "loses its scripts")
             }
             FaultKind::Hold {
                 clients,

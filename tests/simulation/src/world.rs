@@ -147,6 +147,8 @@ impl<'p> World<'p> {
                 Due::Never => {}
                 Due::Now => {
                     self.tally.events += 1;
+                    // also before the event, which may be the late report of a loss
+                    self.check_told()?;
                     self.happen(what)?;
                     self.check_told()?;
                 }

@@ -379,10 +379,10 @@ fn counters_lost() -> Plan {
 
 /// A replica that has not received the lock replaces a single server. It has another run id and older keys.
 fn failover(restart_check: RestartCheck) -> Plan {
-    let mut plan = world(2, 1, 4_000);
+    let mut plan = lagging_failover(50, STRIKE);
+    plan.ending = world(2, 1, 4_000).ending;
     plan.settings.restart_check = restart_check;
     plan.operations = vec![tries(0, 100, 800), waits(1, 400, 3_000, 100)];
-    plan.faults = vec![restart(STRIKE, 0, 10, Memory::Old(ms(250)))];
     plan
 }
 

@@ -97,7 +97,11 @@ pub(super) const ALL: &[Scenario] = &[
         on: On::Simulated(Version::holds(
             "the client sends the text of a script after NOSCRIPT",
             scripts_forgotten,
-            &[("acquired", 3), ("releases verified", 3)],
+            &[
+                ("acquired", 3),
+                ("releases verified", 3),
+                ("unknown scripts", 1),
+            ],
         )),
         off: Off::Harmless("the acquisition would fail, but no second client would get the lock"),
         real: &["a_forgotten_script_is_sent_again"],
@@ -241,11 +245,11 @@ fn split() -> Plan {
     plan
 }
 
-/// The nodes restart without their cached scripts.
+/// The node loses its scripts while the client is connected and holds the lock.
 fn scripts_forgotten() -> Plan {
     let mut plan = world(1, 1, 4_500);
     plan.operations = vec![tries(0, 100, 100), waits(0, 600, 3_500, 100)];
-    plan.faults = vec![restart(300, 0, 10, Memory::Kept)];
+    plan.faults = vec![fault(ms(150), FaultKind::ForgetScripts { node: 0 })];
     plan
 }
 

@@ -58,6 +58,12 @@ fn i18_many_applications_share_a_client() {
     sweep_all_events(Profile::Crowded, seeds(900_000, SEEDS / 2));
 }
 
+/// Features and faults that the other profiles keep apart.
+#[test]
+fn i18_features_work_together() {
+    sweep_all_events(Profile::Mixed, seeds(1_000_000, 2 * SEEDS));
+}
+
 /// If a grant counts only when enough replicas have the lock, no failover makes two holders.
 #[test]
 fn i18_replicas_take_the_place_of_nodes() {
@@ -123,6 +129,7 @@ fn node_of(fault: &Fault) -> usize {
         | FaultKind::Cut { node, .. }
         | FaultKind::Failover { node, .. }
         | FaultKind::Flush { node }
+        | FaultKind::ForgetScripts { node }
         | FaultKind::Lag { node, .. }
         | FaultKind::NodePause { node, .. }
         | FaultKind::Remove { node, .. }
