@@ -13,11 +13,13 @@
 //! | `run`, `runs` | the checker ([stateright](https://github.com/stateright/stateright)), what it checks, and the table of runs |
 //!
 //! # What it can find, and what not
-//! The checker tries every order of events within the scope of a run. Each proof has a second run without a protection, which
-//! shows that the proof can fail, and a list of states that it must reach. The scope has no third client, no second key, no
-//! clocks that differ by parts of a tick, and nothing after the last tick; the simulation has random runs with all of these. The
-//! checker compares states by a 64-bit hash. With a million states, the chance that a collision hides a state is about one in
-//! forty million.
+//! The checker tries every order of events within the scope of a run, but it skips orders that differ only in harmless steps. The
+//! module `step` gives the reason for each kind; these reasons are arguments, and the checker does not prove them.
+//!
+//! For each claim, a run without a protection shows that the claim can fail. Each proof also has a list of states that it must
+//! reach. The scope has no third client, no second key, no clocks that differ by parts of a tick, and nothing after the last tick;
+//! the simulation has random runs with all of these. The checker compares states by a 64-bit hash. With a million states, the
+//! chance that a collision hides a state is about one in forty million.
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,
@@ -35,6 +37,6 @@ mod world;
 
 pub use run::{Claim, Expected, Outcome, Run, Sight};
 pub use runs::runs;
-pub use scope::{Clocks, Faults, FreeLock, Intents, Scope, Tokens, Until, Who, Writes};
+pub use scope::{Clocks, Faults, FreeLock, Intents, Owners, Scope, Tokens, Until, Who, Writes};
 pub use step::Action;
 pub use world::World;

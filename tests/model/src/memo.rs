@@ -13,12 +13,12 @@ use quorlock_core::NodeId;
 use quorlock_core::commands::{NextStep, Operation};
 
 use crate::client::Client;
-use crate::scope::{FreeLock, Scope, Tick, Tokens, instant};
+use crate::scope::{FreeLock, Owners, Scope, Tick, Tokens, instant};
 use crate::server::{Answered, Request, Server};
 use crate::world::Part;
 
 type Memo<K, V> = RefCell<AHashMap<K, V>>;
-type Execution = (u64, Tick, Request, (FreeLock, Tokens));
+type Execution = (u64, Tick, Request, (FreeLock, Tokens, Owners));
 type Reading = (u64, Tick, NodeId, Answered);
 
 // each run has threads of its own
@@ -45,7 +45,7 @@ pub(crate) fn execute(
     request: &Request,
     scope: &Scope,
 ) -> Executed {
-    let rules = (scope.free_lock, scope.tokens);
+    let rules = (scope.free_lock, scope.tokens, scope.owners);
     remembered(
         &EXECUTIONS,
         (server.seal(), now, request.clone(), rules),
@@ -53,8 +53,13 @@ pub(crate) fn execute(
             let compares = matches!(request.operation, Operation::Release | Operation::Extend);
             let met_foreign = compares && server.is_held_by_another(request);
             let mut after = Server::clone(server);
+            let request = if met_foreign && scope.owners == Owners::Ignored {
+                &server.as_holder(request)
+            } else {
+                request
+            };
             Executed {
-                answered: after.execute(now, request, rules),
+                answered: after.execute(now, request, (scope.free_lock, scope.tokens)),
                 met_foreign,
                 touched_foreign: met_foreign && after.held(now) != server.held(now),
                 server: Part::new(after),

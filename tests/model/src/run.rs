@@ -191,6 +191,10 @@ pub enum Sight {
     Quarantine,
     /// The storage refused a write.
     RefusedWrite,
+    /// A restarted node was in the quorum of a second lease.
+    RestartedGrants,
+    /// A release found the key of another owner while a second lease was valid.
+    StaleRelease,
     /// Two clients believe that they hold the lock.
     TwoBelievers,
 }
@@ -233,6 +237,8 @@ impl Sight {
             Self::MetForeign => "a release meets another owner's key",
             Self::Quarantine => "a node is kept out",
             Self::RefusedWrite => "a write is refused",
+            Self::RestartedGrants => "a restarted node grants the next lease",
+            Self::StaleRelease => "a release comes after the next grant",
             Self::TwoBelievers => "two believe that they hold",
         }
     }
@@ -247,6 +253,8 @@ impl Sight {
             Self::MetForeign => |_, world| world.history.met_foreign,
             Self::Quarantine => |_, world| keeps_out(world),
             Self::RefusedWrite => |_, world| world.resource.refused,
+            Self::RestartedGrants => |_, world| world.history.restarted_grants,
+            Self::StaleRelease => |_, world| world.history.stale_release,
             Self::TwoBelievers => |_, world| world.believers() >= 2,
         };
         Property::sometimes(self.name(), condition)

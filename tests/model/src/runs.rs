@@ -1,9 +1,9 @@
-//! The table of runs: every proof, and a run without the protection that shows that the proof can fail.
+//! The table of runs: the proofs, and runs without a protection, which show that a claim can fail.
 
 use quorlock_core::RestartCheck;
 
 use crate::run::{Claim, Expected, Run, Sight};
-use crate::scope::{Clocks, Faults, FreeLock, Intents, Scope, Tokens, Until, Writes};
+use crate::scope::{Clocks, Faults, FreeLock, Intents, Owners, Scope, Tokens, Until, Writes};
 
 /// Locks without tokens, for claims that do not need tokens.
 const LOCK_ONLY: Scope = Scope {
@@ -52,10 +52,10 @@ const DRIFT: Scope = Scope {
     ..LOCK_ONLY
 };
 
-/// A node restarts after one lease, and the next lease depends on it.
+/// A node restarts after one lease, and the next lease depends on it. Its quarantine ends between ticks 1 and 2.
 const LOST_COUNTER: Scope = Scope {
     lease: [1; 2],
-    horizon: 1,
+    horizon: 2,
     intents: [Intents::HOLD; 2],
     restart_check: RestartCheck::Uptime,
     faults: Faults {
@@ -71,6 +71,7 @@ pub fn runs() -> Vec<Run> {
     [
         restarts(),
         schedules(),
+        releases(),
         pauses(),
         clocks(),
         tokens(),
@@ -133,6 +134,17 @@ fn restarts() -> Vec<Run> {
             &[Claim::OneHolder],
             &[Sight::Held, Sight::Contest, Sight::Quarantine],
         ),
+        long(holds(
+            "restart-loses-replies",
+            "the same, and the restart can lose every reply",
+            Scope {
+                restart_check: RestartCheck::Uptime,
+                restart_loses_any_reply: true,
+                ..RESTART
+            },
+            &[Claim::OneHolder],
+            &[Sight::Held, Sight::Contest, Sight::Quarantine],
+        )),
         violated(
             "restart-check-short",
             "client B was configured with a longest lease that is much shorter than A's lease",
@@ -196,6 +208,35 @@ fn schedules() -> Vec<Run> {
             },
             &[Claim::OneHolder, Claim::OwnKeysOnly],
             &[Sight::Handover, Sight::LateAcquire, Sight::MetForeign],
+        ),
+    ]
+}
+
+/// A holder releases its lock after its lease has ended, and the other client has the lock by then.
+fn releases() -> Vec<Run> {
+    const LATE: Scope = Scope {
+        lease: [1; 2],
+        horizon: 1,
+        intents: [Intents::ONCE, Intents::HOLD],
+        until: Until::End,
+        ..LOCK_ONLY
+    };
+    vec![
+        holds(
+            "late-release",
+            "a release may arrive after the next grant",
+            LATE,
+            &[Claim::OneHolder, Claim::OwnKeysOnly],
+            &[Sight::StaleRelease],
+        ),
+        violated(
+            "late-release-unchecked",
+            "the same with nodes that delete the key of any owner",
+            Scope {
+                owners: Owners::Ignored,
+                ..LATE
+            },
+            Claim::OwnKeysOnly,
         ),
     ]
 }
@@ -298,21 +339,22 @@ fn tokens() -> Vec<Run> {
             },
             Claim::TokensRise,
         ),
-        long(violated(
-            "counter-lost-bare",
-            "a restart loses the counter, and only counters order the tokens",
+        violated(
+            "counter-lost-unchecked",
+            "a restart loses the counter, and the node votes again before its clock has passed the last token",
             Scope {
-                clocks: Clocks::Unknown,
+                horizon: 0,
+                restart_check: RestartCheck::Off,
                 ..LOST_COUNTER
             },
             Claim::TokensRise,
-        )),
+        ),
         holds(
             "counter-lost-clock",
             "a restart loses the counter, but clocks order the tokens, and the restart check waits",
             LOST_COUNTER,
             &[Claim::TokensRise, Claim::OneHolder],
-            &[Sight::Handover, Sight::Quarantine],
+            &[Sight::Quarantine, Sight::RestartedGrants],
         ),
     ]
 }

@@ -30,6 +30,8 @@ pub struct Scope {
     pub clocks: Clocks,
     /// How a client acquires a free lock.
     pub free_lock: FreeLock,
+    /// Whether nodes compare owners.
+    pub owners: Owners,
     /// How the storage treats writes.
     pub writes: Writes,
     /// How often each client may do each thing.
@@ -38,6 +40,10 @@ pub struct Scope {
     pub faults: Faults,
     /// Whether a new connection can end the old one on the server (`CLIENT KILL`).
     pub can_kill: bool,
+    /// Whether a restart can lose every reply. Otherwise it only loses replies that would lead to a command or an event. For a
+    /// client, the loss of another reply looks like a restart before the command, which the checker tries in any case. With this
+    /// setting, a run has ten times as many states, or more.
+    pub restart_loses_any_reply: bool,
     /// When the checker stops following an order of events.
     pub until: Until,
 }
@@ -45,6 +51,8 @@ pub struct Scope {
 /// When an order of events can't violate the claims of its run any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
+    /// No step is left. This is for claims about releases, which may come after the last lease.
+    End,
     /// No client can acquire or extend a lock any more, and no write is in flight.
     LastLease,
     /// At most one client holds the lock or can still get it. This is for claims about two holders.
@@ -112,6 +120,15 @@ pub enum FreeLock {
     TokenUnconfirmed,
 }
 
+/// Whether a node compares the owner of a release or an extension with the value of the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Owners {
+    /// It does, as the real scripts do.
+    Compared,
+    /// It does not, like a plain `DEL` or `PEXPIRE`. This exists to fail.
+    Ignored,
+}
+
 /// How the storage treats writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writes {
@@ -131,10 +148,12 @@ impl Scope {
         tokens: Tokens::Proposed,
         clocks: Clocks::AtConnection,
         free_lock: FreeLock::ByScript,
+        owners: Owners::Compared,
         writes: Writes::Fenced,
         intents: [Intents::ONCE; 2],
         faults: Faults::NONE,
         can_kill: true,
+        restart_loses_any_reply: false,
         until: Until::LastLease,
     };
 

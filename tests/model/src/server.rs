@@ -112,6 +112,12 @@ impl Server {
         self.load_scripts(now);
     }
 
+    /// Whether the node has restarted, and has set the key for this owner since then.
+    pub(crate) fn granted_after_restart(&self, owner: Owner) -> bool {
+        let owner = owner.text();
+        self.started.is_some() && self.holder.as_ref().is_some_and(|held| *held == owner[..])
+    }
+
     /// The state of the server as a new connection reads it.
     ///
     /// `INFO` computes the uptime from whole seconds, so a server that started at the end of a second may report 1 s at once.
@@ -188,6 +194,20 @@ impl Server {
     /// Whether the key exists and belongs to another owner.
     pub(crate) fn is_held_by_another(&self, request: &Request) -> bool {
         self.holder.is_some() && !self.is_held_by(request)
+    }
+
+    /// The same command with the owner of the key in its bytes, so that the node's comparison succeeds.
+    pub(crate) fn as_holder(&self, request: &Request) -> Request {
+        let owner = request.owner.text();
+        let mut bytes = request.bytes.to_vec();
+        let found = bytes.windows(owner.len()).position(|it| *it == owner[..]);
+        let start = found.expect("the command names its owner");
+        let holder = self.holder.as_ref().expect("the key exists");
+        bytes[start..][..owner.len()].copy_from_slice(holder);
+        Request {
+            bytes: bytes.into(),
+            ..request.clone()
+        }
     }
 
     /// The lock's key, if it exists.

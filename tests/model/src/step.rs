@@ -105,6 +105,7 @@ impl World {
     fn is_over(&self, scope: &Scope) -> bool {
         let clients = || Who::ALL.iter().map(|who| self.client(*who));
         match scope.until {
+            Until::End => false,
             Until::LastLease => clients().all(Client::has_done_all),
             Until::TwoHolders => {
                 let now = instant(self.now);
@@ -212,7 +213,7 @@ impl World {
             self.settle(who, scope);
             self.close_if_done(who, scope);
         }
-        while self.do_what_matters_to_nobody(scope) {}
+        while self.make_harmless_step(scope) {}
         self.seal();
     }
 
@@ -277,6 +278,9 @@ impl World {
         let executed = memo::execute(server, self.now, request, scope);
         *server = executed.server;
         self.history.met_foreign |= executed.met_foreign;
+        if executed.met_foreign && request.operation == Operation::Release {
+            self.history.stale_release |= self.history.leases >= 2 && self.holders() == 1;
+        }
         self.history.touched_foreign |= executed.touched_foreign;
         executed.answered
     }
@@ -340,6 +344,9 @@ impl World {
             Event::Acquired(acquired) => {
                 self.history.leases += 1;
                 let number = self.history.leases;
+                let restarted = |node| self.server(node).granted_after_restart(acquired.owner);
+                self.history.restarted_grants |=
+                    number >= 2 && acquired.granted.iter().any(restarted);
                 let client = self.client_mut(who);
                 client.hold(acquired, number, scope);
                 let token = client.lease.map(|lease| lease.token);
@@ -384,7 +391,7 @@ impl World {
     /// Makes a step whose time does not matter, so that the checker does not try it at every time. Returns false if there is
     /// none. This function, [`is_next`](Self::is_next) and [`is_over`](Self::is_over) reduce the number of states, and each of
     /// them says why that hides nothing.
-    fn do_what_matters_to_nobody(&mut self, scope: &Scope) -> bool {
+    fn make_harmless_step(&mut self, scope: &Scope) -> bool {
         for who in Who::ALL {
             for node in nodes() {
                 if self.answer_decides_nothing(who, node, scope) {
@@ -393,7 +400,7 @@ impl World {
                     self.close_if_done(who, scope);
                     return true;
                 }
-                if self.release_finds_nothing(who, node)
+                if self.release_finds_nothing(who, node, scope)
                     || self.acquire_is_released(who, node, scope)
                 {
                     self.execute_next(who, node, scope);
@@ -405,7 +412,8 @@ impl World {
     }
 
     /// The next reply leads to no command and to no event but the result of a release, so the client may read it at once. This
-    /// does not apply if connections may break, because the reply may then be lost.
+    /// does not apply if the reply may be lost. The reply to a release is always read at once: without it, the client could only
+    /// repeat a release that finds nothing.
     fn answer_decides_nothing(&mut self, who: Who, node: NodeId, scope: &Scope) -> bool {
         let Some(answered) = self.link(who, node).answers.front().cloned() else {
             return false;
@@ -413,7 +421,7 @@ impl World {
         if answered.operation == Operation::Release {
             return true;
         }
-        if scope.faults.breaks > 0 {
+        if scope.faults.breaks > 0 || scope.restart_loses_any_reply && self.faults.restarts > 0 {
             return false;
         }
         let (_, has_work) = memo::read(&mut self.clients[who.index()], self.now, node, &answered);
@@ -421,8 +429,11 @@ impl World {
     }
 
     /// The next command is a release, and its key does not exist and can't come back: owners are unique, and no acquire of an
-    /// earlier connection is left.
-    fn release_finds_nothing(&self, who: Who, node: NodeId) -> bool {
+    /// earlier connection is left. This assumes that a release leaves other keys alone, which the runs with [`Until::End`] prove.
+    fn release_finds_nothing(&self, who: Who, node: NodeId, scope: &Scope) -> bool {
+        if scope.until == Until::End {
+            return false;
+        }
         let link = self.link(who, node);
         let Some(request) = link.requests.front() else {
             return false;

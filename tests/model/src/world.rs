@@ -44,6 +44,10 @@ pub(crate) struct History {
     pub(crate) touched_foreign: bool,
     /// A release found the key of another owner.
     pub(crate) met_foreign: bool,
+    /// That happened while a second lease was valid.
+    pub(crate) stale_release: bool,
+    /// A restarted node was in the quorum of a second lease.
+    pub(crate) restarted_grants: bool,
     /// A lease was renewed.
     pub(crate) extended: bool,
     /// A node executed an acquire after its connection had broken.

@@ -43,6 +43,7 @@ fn a_node_that_forgets_makes_two_holders() {
 fn with_a_restart_check_one_client_holds_the_lock() {
     let scope = Scope {
         restart_check: RestartCheck::Uptime,
+        restart_loses_any_reply: true,
         ..RESTART
     };
     let sights = &[Sight::Held, Sight::Contest, Sight::Quarantine];
