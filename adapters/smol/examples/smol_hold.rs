@@ -20,7 +20,8 @@ async fn hold() -> Result<(), Box<dyn Error>> {
     let guard = request.acquire_within(Duration::from_secs(30)).await?;
     let grant = guard.grant();
     println!("acquired in {:.1?} from {}", grant.waited, grant.nodes);
-    match guard.run(work).await {
+    let worked = guard.run(work).await;
+    match &worked {
         Ok(_) => println!("done after {} extensions", guard.extension().count),
         Err(lost) => println!("stopped: {lost}"),
     }
@@ -29,5 +30,6 @@ async fn hold() -> Result<(), Box<dyn Error>> {
 
     let report = client.close(Duration::from_secs(2)).await;
     println!("not confirmed: {}", report.unconfirmed);
+    worked?;
     release.lost.map_or(Ok(()), |lost| Err(lost.into()))
 }

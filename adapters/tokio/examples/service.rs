@@ -17,7 +17,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use quorlock_tokio::Client;
+use quorlock_tokio::{Client, Guard};
 use signal_hook::consts::SIGTERM;
 use signal_hook::iterator::Signals;
 use tokio::net::TcpListener;
@@ -46,7 +46,7 @@ async fn add(
     let guard = guard.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
     let file = service.directory.join(&account);
-    let changed = guard.run(increment(file)).await;
+    let changed = guard.run(increment(file, &guard)).await;
     let changed = changed.map_err(|lost| failed(&lost))?;
     if let Some(lost) = guard.release().await.lost {
         return Err(failed(&lost));
@@ -54,15 +54,15 @@ async fn add(
     Ok(changed.map_err(|error| failed(&error))?.to_string())
 }
 
-async fn increment(file: PathBuf) -> io::Result<u64> {
+async fn increment(file: PathBuf, guard: &Guard) -> io::Result<u64> {
     let number: u64 = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         text => text?.trim().parse().map_err(io::Error::other)?,
     };
     // for example, a request to another service
     tokio::time::sleep(Duration::from_millis(1)).await;
-    // a crash or a full disk must not leave half a file
-    let new = file.with_extension("new");
+    // A crash of the process or a full disk must not leave half a file. A former holder must not write to the same new file.
+    let new = file.with_extension(guard.owner().to_string());
     fs::write(&new, (number + 1).to_string())?;
     fs::rename(new, file)?;
     Ok(number + 1)

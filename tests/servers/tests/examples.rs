@@ -190,6 +190,22 @@ fn told(child: &mut Child, words: &str) -> Duration {
     })
 }
 
+/// The node is paused, so the lease runs out. The release can't show such a loss.
+#[test]
+fn the_examples_that_hold_a_lock_fail_if_its_lease_runs_out() {
+    for name in ["hold", "smol_hold"] {
+        let servers = servers(1);
+        let mut program = Command::new(example(name));
+        program.args(["key", "30"]).args(addresses(&servers));
+        let mut holder = program.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines();
+        assert!(lines.next().unwrap().unwrap().starts_with("acquired"));
+        servers[0].pause();
+        assert!(lines.next().unwrap().unwrap().starts_with("stopped"));
+        assert_eq!(holder.wait().unwrap().code(), Some(1), "{name}");
+    }
+}
+
 /// Two of three nodes are paused while the client holds the lock.
 fn tells_a_loss_in_time(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
