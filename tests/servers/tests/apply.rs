@@ -91,7 +91,7 @@ fn a_stale_write_is_refused_before_the_next_holder_writes(plain: &Options) {
     let server = Server::start(plain);
     let mut connection = Connection::to(&server);
     assert_eq!(answer(&write(&mut connection, 0, &["first"])), (1, 0));
-    assert_eq!(answer(&write(&mut connection, 1, &[])), (1, 1));
+    assert_eq!(answer(&write(&mut connection, 1, &[])), (2, 1));
     assert_eq!(answer(&write(&mut connection, 0, &["stale"])), (0, 1));
     assert_eq!(text(&mut connection, KEY).as_deref(), Some("first"));
 }

@@ -42,8 +42,14 @@ fn script() -> String {
 /// Writes `text` with this token. Returns the status of the script.
 fn write(directory: &Path, script: &str, token: &str, text: &str) -> Option<i32> {
     fs::write(directory.join(format!("report.new.{token}")), text).unwrap();
+    let command = r#"mv "report.new.$QUORLOCK_TOKEN" report"#;
+    fenced(directory, script, token, command)
+}
+
+/// Passes a command to the function in the script. Returns its status.
+fn fenced(directory: &Path, script: &str, token: &str, command: &str) -> Option<i32> {
     let status = Command::new("sh")
-        .args(["-c", script])
+        .args(["-c", &format!("{script}fenced {command}")])
         .current_dir(directory)
         .env("QUORLOCK_TOKEN", token)
         .status()
@@ -60,6 +66,9 @@ fn the_script_for_files_refuses_a_stale_write() {
     assert_eq!(write("1795322920898289", "second"), Some(0));
     assert_eq!(write("1795322920898289", "again"), Some(0));
     assert_eq!(write("1795322920898288", "stale"), Some(75));
+    let read = fenced(directory.path(), &script, "1795322920898290", "cat report");
+    assert_eq!(read, Some(0));
+    assert_eq!(write("1795322920898289", "after the next read"), Some(75));
     // as on a full disk, the token can't be stored
     fs::create_dir(directory.path().join("report.fence.new")).unwrap();
     assert_ne!(write("1795322920898290", "without its token"), Some(0));
