@@ -14,7 +14,7 @@ use crate::tape::Tag;
 
 /// Finds commands at the front of a buffer. A command is an array of bulk strings, which clients send, or a line of words,
 /// which people type and health checks send (`PING\r\n`). A line is split into words as Redis does it.
-/// Servers overlook some malformed arrays, such as one with a negative length; this decoder refuses them.
+/// Servers overlook some malformed arrays, such as one with a length below -1; this decoder refuses them.
 ///
 /// ```
 /// use bytes::BytesMut;

@@ -119,8 +119,8 @@ impl Decoder {
         self.scanner.reset();
     }
 
-    /// A measure of the decoder's work: it counts the bytes that were read, and read again after a pause. This is at most twice
-    /// the number of bytes received, however they were cut.
+    /// A measure of the decoder's work: it counts each time that it has read a byte. It reads some bytes again if a frame was
+    /// incomplete. The count is at most twice the number of bytes received, however they were cut.
     #[must_use]
     pub fn examined(&self) -> u64 {
         self.scanner.examined()

@@ -24,11 +24,12 @@ impl DecodeError {
         self.kind
     }
 
-    /// The position, in bytes from the start of the frame. For an exceeded limit, a malformed double or a malformed big
-    /// number, it is the type byte of the value. For other malformed input, it is the first wrong byte. It does not depend
-    /// on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
+    /// The position, in bytes from the start of the frame. It is the first wrong byte, or the type byte if the value as a
+    /// whole is wrong: for example, it exceeds a limit, or it is a malformed double, big number or verbatim string. It does
+    /// not depend on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
     ///
-    /// If a command has a wrong argument or quote, it is 0. For a line of words, it counts in the array that the line becomes.
+    /// If a command has a wrong argument or quote, it is 0. For a line of words, it is not a position in the line: the decoder
+    /// turns the line into an array first.
     #[must_use]
     pub fn offset(&self) -> usize {
         usize::try_from(self.offset).unwrap_or(usize::MAX)

@@ -35,6 +35,8 @@ pub fn reply(out: &mut BytesMut, reply: Reply<'_>, protocol: Protocol) {
 /// Appends a value with all its elements, but without its own attributes. [`reply`] includes those.
 ///
 /// If the value is a simple string or an error, CR and LF become spaces. So its text can't pass for a second reply.
+/// Elements keep a single CR or LF, as the server has sent it. In RESP2, a null becomes `$-1`, but an element that was sent as `*-1`
+/// keeps that form.
 ///
 /// ```
 /// use bytes::BytesMut;

@@ -14,7 +14,7 @@ use super::plan::{
 /// A kind of plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// The clocks of nodes jump. The restart check does not notice every jump forward, for example not before a client connects.
+    /// The clocks of nodes jump. The restart check misses some jumps forward, such as one before a client connects.
     ClockJumps,
     /// As `Safe`, on a Redis Cluster whose slots move and whose replicas take over. A grant counts only if the replica has the
     /// lock.

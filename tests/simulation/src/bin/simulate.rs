@@ -107,8 +107,8 @@ struct Args {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// The kind of runs: cluster, crowded, failovers, fair, restricted, safe, strict and tickets have all protections on. The
-    /// others lack one.
+    /// The kind of runs: cluster, crowded, failovers, fair, mixed, restricted, safe, strict and tickets have all protections
+    /// on. The others lack one.
     #[arg(long, default_value = "safe", value_parser = profile)]
     profile: Profile,
     /// Only these operations of each plan, by number. An empty text means none.
