@@ -114,8 +114,7 @@ impl Server {
 
     /// Whether the node has restarted, and has set the key for this owner since then.
     pub(crate) fn granted_after_restart(&self, owner: Owner) -> bool {
-        let owner = owner.text();
-        self.started.is_some() && self.holder.as_ref().is_some_and(|held| *held == owner[..])
+        self.started.is_some() && self.is_held_by(owner)
     }
 
     /// The state of the server as a new connection reads it.
@@ -185,15 +184,15 @@ impl Server {
         };
     }
 
-    /// Whether the key belongs to the owner in this command.
-    pub(crate) fn is_held_by(&self, request: &Request) -> bool {
-        let owner = request.owner.text();
+    /// Whether the key belongs to this owner.
+    pub(crate) fn is_held_by(&self, owner: Owner) -> bool {
+        let owner = owner.text();
         self.holder.as_ref().is_some_and(|held| *held == owner[..])
     }
 
     /// Whether the key exists and belongs to another owner.
     pub(crate) fn is_held_by_another(&self, request: &Request) -> bool {
-        self.holder.is_some() && !self.is_held_by(request)
+        self.holder.is_some() && !self.is_held_by(request.owner)
     }
 
     /// The same command with the owner of the key in its bytes, so that the node's comparison succeeds.

@@ -441,7 +441,7 @@ impl World {
         if request.operation != Operation::Release || !link.left_behind.is_empty() {
             return false;
         }
-        !self.server(node).is_held_by(request)
+        !self.server(node).is_held_by(request.owner)
     }
 
     /// The next command is an acquire of a client that wants no lock any more, and its release follows. In between, the key could
