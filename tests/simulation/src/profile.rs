@@ -297,17 +297,17 @@ fn mixed(seed: u64) -> Plan {
     if base == Failovers {
         settings.restart_check = *pick(&mut random, &[RestartCheck::Uptime, RestartCheck::Strict]);
     }
-    let is_fair = random.bool();
-    if is_fair {
+    if random.bool() {
         settings.fairness = Fairness::Queue { place: PLACE };
+        for operation in &mut plan.operations {
+            operation.with = None;
+        }
     } else if base == Cluster {
         settings.keys = SLOT_MATE + 1;
-    }
-    for operation in &mut plan.operations {
-        if is_fair {
-            operation.with = None;
-        } else if base == Cluster && operation.key == 0 && random.bool() {
-            operation.with = Some(SLOT_MATE);
+        for operation in &mut plan.operations {
+            if operation.key == 0 && random.bool() {
+                operation.with = Some(SLOT_MATE);
+            }
         }
     }
     let mut swarm = Swarm::of_nodes(random.fork(), plan.node_clocks.len(), QUIET);
