@@ -72,7 +72,8 @@ impl BlockingClient {
         Ok(self.guard(block_on(self.0.adopt(ticket))?))
     }
 
-    /// A job that runs once, although several hosts start it, as cron does on each of them.
+    /// A job that runs once, although several hosts start it, as cron does on each of them. Call [`every`](BlockingJob::every)
+    /// or [`at_least`](BlockingJob::at_least): without them, all hosts run the job, one after the other.
     pub fn job(&self, name: impl AsRef<[u8]>) -> BlockingJob {
         BlockingJob {
             client: self.clone(),
@@ -304,6 +305,7 @@ impl BlockingJob {
         self,
         work: impl FnOnce(&BlockingGuard) -> Result<T, E>,
     ) -> Result<JobRun<T, E>, RunError> {
+        let asked = Instant::now();
         let guard = match block_on(self.job.acquire_within(Duration::MAX))? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => self.client.guard(guard),
@@ -312,7 +314,7 @@ impl BlockingJob {
         Ok(match guard.run(work)? {
             Ok(done) => {
                 let ended = Instant::now();
-                let rest = self.job.rest(ended.saturating_duration_since(began));
+                let rest = self.job.rest(began - asked, ended - began);
                 let release = block_on(guard.guard.finish(rest));
                 if block_on(self.job.is_marked(&release, ended, rest)) {
                     JobRun::Done(done)

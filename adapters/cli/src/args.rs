@@ -492,7 +492,7 @@ impl RunArgs {
         self.wait.unwrap_or(Duration::from_mins(1))
     }
 
-    /// How long other hosts may not run CMD after it has started here, if it succeeds.
+    /// How long other hosts may not run CMD if it succeeds here. `None` if CMD is no job.
     pub(crate) fn done_for(&self) -> Option<Duration> {
         let span = self.at_least.or(self.every.map(|interval| interval / 2));
         span.filter(|span| !span.is_zero())

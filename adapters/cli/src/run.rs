@@ -107,9 +107,13 @@ async fn session(
     let clients = Clients::start(args, groups, CLOSE, report)?;
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
-        let job = quorlock_tokio::Job::new(request).at_least(span);
-        Some(job.wait_while_running(args.wait_for_job()))
+        let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());
+        Some(match args.every {
+            Some(interval) => job.every(interval),
+            None => job.at_least(span),
+        })
     });
+    let asked = Instant::now();
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
@@ -148,7 +152,7 @@ async fn session(
     let mut is_unmarked = false;
     let release = match job.filter(|_| succeeded) {
         Some(job) => {
-            let rest = job.rest(held);
+            let rest = job.rest(held_since - asked, held);
             let release = guard.finish(rest).await;
             for part in &release.parts {
                 is_unmarked |= !job.is_marked(&part.told, done, rest).await;

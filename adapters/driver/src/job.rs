@@ -3,11 +3,12 @@
 use core::future::Future;
 use core::pin::pin;
 use core::time::Duration;
-use std::time::Instant;
+use std::time::Instant as Monotonic;
 
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, Keys, Owner, Problem, RequestError, StoredLock, Ttl, TtlError,
+    CommandError, FencingToken, Instant, Keys, Owner, Problem, RequestError, StoredLock, Ttl,
+    TtlError,
 };
 
 use crate::client::{Client, LockStatus};
@@ -31,6 +32,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Job {
     request: Request,
     done_for: Duration,
+    /// Set by [`every`](Self::every): `done_for` counts from the request for the lock, not from the start of the work.
+    is_scheduled: bool,
     while_running: Duration,
 }
 
@@ -108,6 +111,9 @@ impl Client {
     /// The first host runs the job under the lock `name`. When the job has succeeded, the nodes mark it as done under the same
     /// name, so that later hosts do not run it. If the job has failed or the lock was lost, the next host tries it.
     ///
+    /// Call [`every`](Job::every) or [`at_least`](Job::at_least). Without them, there is no mark, and all hosts run the job, one
+    /// after the other.
+    ///
     /// ```no_run
     /// use std::io;
     /// use std::time::Duration;
@@ -149,20 +155,22 @@ impl Job {
         Self {
             request,
             done_for: Duration::ZERO,
+            is_scheduled: false,
             while_running: Duration::ZERO,
         }
     }
 
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
-    /// must take less than half of it.
-    pub fn every(self, interval: Duration) -> Self {
-        self.at_least(interval / 2)
+    /// must take less than half of it. The time that this host waits for the lock does not move the end of the mark.
+    pub fn every(mut self, interval: Duration) -> Self {
+        (self.done_for, self.is_scheduled) = (interval / 2, true);
+        self
     }
 
     /// Sets the shortest time between two starts of the job, for hosts that try more often than it should run. The limit is
     /// [`Ttl::MAX`], a little under 50 days.
     pub const fn at_least(mut self, span: Duration) -> Self {
-        self.done_for = span;
+        (self.done_for, self.is_scheduled) = (span, false);
         self
     }
 
@@ -188,6 +196,7 @@ impl Job {
         self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<JobRun<T, E>, RunError> {
+        let asked = self.now();
         let guard = match self.acquire_within(Duration::MAX).await? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => guard,
@@ -195,8 +204,9 @@ impl Job {
         let began = self.now();
         match guard.run(work).await? {
             Ok(done) => {
-                let ended = self.now();
-                let rest = self.rest(ended.saturating_duration_since(began));
+                let ended = self.request.handle.state.runtime.now();
+                let ran = self.now().duration_since(began);
+                let rest = self.rest(began.duration_since(asked), ran);
                 let release = guard.finish(rest).await;
                 Ok(if self.is_marked(&release, ended, rest).await {
                     JobRun::Done(done)
@@ -252,7 +262,7 @@ impl Job {
             if let Some(again) = self.marked_for(&mut doubt).await {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
-            let waited = self.now().saturating_duration_since(began);
+            let waited = self.now().duration_since(began);
             if (limit..self.while_running).contains(&waited) {
                 // the host also goes on after a short outage
                 let is_contended = matches!(refused, AcquireError::Contended { .. });
@@ -289,7 +299,7 @@ impl Job {
 
     /// The error of a host that does not know whether the job is done, and has waited since `began`.
     fn in_doubt(&self, keys: &Keys, doubt: Doubt, began: Instant) -> AcquireError {
-        let waited = self.now().saturating_duration_since(began);
+        let waited = self.now().duration_since(began);
         let mut refusal = self.request.refusal_of(keys, waited);
         (refusal.problems, refusal.held_here) = (doubt.problems, false);
         if doubt.marks_end <= self.now() {
@@ -302,8 +312,8 @@ impl Job {
     /// The doubt if another host was running the job at this time: it may have succeeded right afterwards, and left the shortest
     /// mark.
     fn running_at(&self, at: Instant) -> Option<Doubt> {
-        let shortest = Some(self.rest(Duration::MAX)).filter(|it| !it.is_zero())?;
-        Doubt::new(at, shortest, Box::default())
+        let shortest = self.rest(Duration::MAX, Duration::MAX);
+        (!shortest.is_zero()).then(|| Doubt::new(at, shortest, Box::default()))
     }
 
     /// Asks once, which shows soon whether another host runs the job or has done it.
@@ -326,25 +336,30 @@ impl Job {
         within(&**client.runtime(), span, work).await.ok()
     }
 
-    /// How long the mark of a successful job must last. The job has started `elapsed` ago. All hosts that wait for its end must
-    /// see the mark, even if the job has taken long.
+    /// How long the mark of a successful job must last. This host has `waited` for its turn, and then the work `ran`. All hosts that
+    /// wait for its end must see the mark, even if the job has taken long.
     #[must_use]
-    pub fn rest(&self, elapsed: Duration) -> Duration {
-        self.done_for.saturating_sub(elapsed).max(self.done_for / 4)
+    pub fn rest(&self, waited: Duration, ran: Duration) -> Duration {
+        let mut rest = self.done_for.saturating_sub(ran);
+        if self.is_scheduled {
+            rest = rest.saturating_sub(waited);
+        }
+        rest.max(self.done_for / 4)
     }
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
     /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again until 10 s after the end
     /// of the job.
-    pub async fn is_marked(&self, release: &Release, ended: Instant, rest: Duration) -> bool {
+    pub async fn is_marked(&self, release: &Release, ended: Monotonic, rest: Duration) -> bool {
         // without a verified release, the mark may be from a second run, or the replicas may lack it
         if release.verdict != Verdict::Verified {
             return false;
         }
         let client = self.request.client();
+        let runtime = client.runtime();
         loop {
             let holder = self.status().await.map_or(Holder::Unknown, |it| it.holder);
-            let elapsed = self.now().saturating_duration_since(ended);
+            let elapsed = runtime.now().saturating_duration_since(ended);
             // after this time, the mark may be gone again
             if matches!(holder, Holder::Done(_)) || elapsed >= rest {
                 return true;
@@ -353,12 +368,13 @@ impl Job {
             if holder != Holder::Unknown || !has_time || client.handle.state.lock().ended {
                 return false;
             }
-            client.runtime().timer(self.now() + PAUSE).await;
+            runtime.timer(runtime.now() + PAUSE).await;
         }
     }
 
+    /// The core's time. Marks expire while the machine is suspended, and the clock of the runtime may stop then.
     fn now(&self) -> Instant {
-        self.request.client().runtime().now()
+        self.request.handle.state.now()
     }
 
     /// What the nodes store for the job, if they answer in time.
@@ -405,13 +421,12 @@ struct Doubt {
 
 impl Doubt {
     /// Marks that last for `left` from `asked` on.
-    fn new(asked: Instant, left: Duration, problems: Box<[(String, Problem)]>) -> Option<Self> {
-        // the server's clock may be faster than ours
-        let marks_end = asked.checked_add(left / 16 * 15)?;
-        Some(Self {
-            marks_end,
+    fn new(asked: Instant, left: Duration, problems: Box<[(String, Problem)]>) -> Self {
+        Self {
+            // the server's clock may be faster than ours
+            marks_end: asked + left / 16 * 15,
             problems,
-        })
+        }
     }
 
     /// The doubt if some nodes have the mark, and at least `blocking` nodes have it or have not answered.
@@ -425,7 +440,7 @@ impl Doubt {
                 Err(CommandError::NotSent(problem)) => Some((name.clone(), problem.clone())),
                 Err(_) => Some((name.clone(), Problem::Silent)),
             });
-        Self::new(asked, left, problems.collect()).filter(|it| it.problems.len() >= blocking)
+        Some(Self::new(asked, left, problems.collect())).filter(|it| it.problems.len() >= blocking)
     }
 }
 

@@ -14,7 +14,7 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Holder, JobRun, JobTurn, LostCause, Request, RestartCheck,
+    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request, RestartCheck,
     RunError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore};
@@ -176,7 +176,7 @@ fn runs_after_a_split_vote(seed: u64) -> usize {
             };
             let work = Duration::from_secs(2);
             clock.sleep(work).await;
-            guard.finish(job.rest(work)).await;
+            guard.finish(job.rest(Duration::ZERO, work)).await;
             true
         })
     });
@@ -1092,6 +1092,31 @@ fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
         world.delete(1, "report");
         assert_eq!(running.await.unwrap(), JobRun::Done(()));
     });
+}
+
+/// What a host gets at the second tick, if the nodes were down for more than half of the interval after the first one.
+fn after_a_late_run(schedule: fn(Job) -> Job) -> JobRun<(), Infallible> {
+    let world = Hosts::new(3, 0);
+    (0..3).for_each(|node| world.refuse(node, INTERVAL * 3 / 5));
+    let job = schedule(world.builder().build().unwrap().job("report"));
+    world.clone().run(async move {
+        let late = job.clone().run(async { Ok::<_, Infallible>(()) }).await;
+        assert_eq!(late.unwrap(), JobRun::Done(()));
+        world.sleep(INTERVAL.saturating_sub(world.time())).await;
+        job.run(async { Ok(()) }).await.unwrap()
+    })
+}
+
+#[test]
+fn a_late_run_does_not_cost_the_next_tick() {
+    let next = after_a_late_run(|job| job.every(INTERVAL));
+    assert_eq!(next, JobRun::Done(()));
+}
+
+#[test]
+fn the_shortest_time_between_two_runs_does_not_include_the_wait() {
+    let next = after_a_late_run(|job| job.every(INTERVAL).at_least(INTERVAL / 2));
+    assert!(matches!(next, JobRun::DoneElsewhere(_)), "{next:?}");
 }
 
 #[path = "hosts/changes.rs"]

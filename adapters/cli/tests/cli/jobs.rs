@@ -94,6 +94,24 @@ fn a_job_waits_for_servers_that_have_just_started() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// The host waits for more than 2 s, and its mark must still end 10 s after its tick.
+#[test]
+fn the_wait_for_the_lock_counts_for_the_interval_only() {
+    let _turn = turn::take();
+    for (schedule, is_shorter) in [(["--every", "20s"], true), (["--at-least", "10s"], false)] {
+        let fleet = Fleet::start(1);
+        let mut server = Connection::to(&fleet[0]);
+        server.call(&["SET", "key", "another owner", "PX", "4000"]);
+        let ran = outcome(run_on(
+            &fleet.urls(),
+            &[&schedule[..], &["key", "true"]].concat(),
+        ));
+        assert_eq!(ran.code(), 0, "{}", ran.stderr);
+        let left = server.call(&["PTTL", "key"]).value().as_int().unwrap();
+        assert_eq!(left < 8_000, is_shorter, "{left} ms");
+    }
+}
+
 #[test]
 fn two_of_three_run_at_a_time_and_each_knows_its_permit() {
     let _turn = turn::take();

@@ -286,3 +286,25 @@ pub fn suspend_ends_the_lease(adapter: &dyn Adapter) {
     let took = start.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
+
+/// A host waits for a job that another host runs, and its machine is suspended for longer than the shortest mark lasts. When it gets
+/// the lock, the mark may have come and gone.
+pub fn a_suspended_host_does_not_run_a_job_again(adapter: &dyn Adapter) {
+    let servers = Fleet::start(3);
+    let bench = Bench::new(adapter);
+    let troubled = Troubled::new(&bench.runtime);
+    let runtime: Arc<dyn Runtime> = Arc::new(troubled.clone());
+    let [first, second] = [&bench.runtime, &runtime].map(|it| client(it, &servers.urls(), |it| it));
+    wait_ready(&second);
+    let running = block_on(first.lock("job").acquire()).unwrap();
+    let job = second.job("job").at_least(Duration::from_secs(4));
+    let waiting = thread::spawn(move || block_on(job.acquire_within(Duration::from_secs(20))));
+    wait_until("the first try", || second.metrics().contended > 0);
+    troubled.suspend(Duration::from_millis(1_500));
+    block_on(running.release());
+    let turn = waiting.join().unwrap();
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
+    );
+}
