@@ -35,11 +35,14 @@ const TRY: Duration = Duration::from_secs(1);
 /// After this time, a caller doubles the number of permits that it waits for. Each further step takes twice as long.
 const STEP: Duration = Duration::from_millis(500);
 
-/// The most permits that a caller waits for at a time.
+/// The most permits that a caller keeps waiting for. It [visits](visit) the queues of the others.
 ///
 /// Each queue costs traffic: the waiter renews its place there, and gets a message for each release. Without a limit, this
 /// traffic would overload the clients when permits change hands quickly.
 const MOST: usize = 8;
+
+/// How long a caller stays in a queue that it visits.
+const VISIT: Duration = Duration::from_secs(4);
 
 /// The most callers of one client that try other permits of a semaphore, or wait for more than one.
 ///
@@ -57,8 +60,10 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// permit is lost if nodes fail, and each permit has its own fencing token.
 ///
 /// Each permit has a fair queue ([`Fairness::Queue`]), whatever the client uses for other locks. A caller waits in one queue at
-/// first and in up to eight after a while, and tries the other permits in between. So no caller waits for much longer than the
-/// others, but there is no strict order between permits.
+/// first and in up to eight after a while, and tries the other permits in between. There is no strict order between permits. With more
+/// than eight permits, a caller also joins the other queues, one at a time for 4 s each. So if most permits stay held for long,
+/// and a worker asks for the last one again right after each release, a caller may have to wait for about as many of its releases
+/// as there are permits.
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`.
@@ -155,7 +160,11 @@ impl Semaphore {
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
         let place = self.queue.join();
-        let mut search = pin!(place.at_front().then(|()| search(&permits, &waits_for)));
+        let mut search = pin!(async {
+            place.at_front().await;
+            let (tries, visits) = (pin!(search(&permits, &waits_for)), pin!(visit(&permits)));
+            select(tries, visits).await.factor_first().0
+        });
         let pause = |span| {
             let slept = sleep(&permits, span);
             Box::pin(place.at_front().then(|()| slept))
@@ -228,6 +237,20 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             Some((permit, Err(_))) => tries.waiting.push_back(permit),
             None => {}
         }
+    }
+    pending().await
+}
+
+/// Joins the queues of the permits beyond the first [`MOST`], one after the other. A single try hardly ever gets a permit that has
+/// waiters, or whose holder asks for it again right after each release.
+async fn visit(permits: &[&Request]) -> Guard {
+    let mut pause = VISIT;
+    for permit in permits.iter().skip(MOST).cycle() {
+        sleep(permits, pause).await;
+        if let Ok(guard) = (*permit).clone().acquire_within(VISIT).await {
+            return guard;
+        }
+        pause = PAUSE;
     }
     pending().await
 }

@@ -1119,5 +1119,34 @@ fn the_shortest_time_between_two_runs_does_not_include_the_wait() {
     assert!(matches!(next, JobRun::DoneElsewhere(_)), "{next:?}");
 }
 
+/// All permits but one stay held. A worker asks for that one again right after each release, so a single try hardly ever wins it.
+/// The waiters start at different permits, so most of them are not in its queue at first.
+#[test]
+fn a_worker_that_asks_again_at_once_does_not_keep_the_only_free_permit() {
+    const WORK: Duration = Duration::from_secs(10);
+    let world = Hosts::new(1, 0);
+    let [permits, of_waiters] =
+        [(); 2].map(|()| Semaphore::new(&world.builder().build().unwrap(), "gpu", 12));
+    world.clone().run(async move {
+        let mut held = Vec::new();
+        for _ in 0..11 {
+            held.push(permits.acquire().await.unwrap());
+        }
+        let clock = world.clone();
+        let _worker = world.spawn(async move {
+            loop {
+                let permit = permits.acquire().await.unwrap();
+                clock.sleep(WORK).await;
+                permit.release().await;
+            }
+        });
+        for _ in 0..12 {
+            world.sleep(WORK / 2).await;
+            let permit = of_waiters.acquire_within(WORK * 30).await;
+            permit.unwrap().release().await;
+        }
+    });
+}
+
 #[path = "hosts/changes.rs"]
 mod changes;
