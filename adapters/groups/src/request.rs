@@ -22,6 +22,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Starts a request for one lock on all of `keys`, which may be in different hash slots of a Redis Cluster. The keys of a slot
 /// are one part of the lock, with their own token. Without a cluster, all keys are one part.
 ///
+/// A lock of several keys has no [fair queue](quorlock_driver::Fairness). So with a fair client, the request fails if two keys are
+/// in the same part. In that case, give [`MultiRequest::new`] one request for each key.
+///
 /// ```no_run
 /// # async fn transfer(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
 /// let guard = quorlock_groups::lock_across(client, ["account:7", "account:12"]).acquire().await?;
