@@ -190,8 +190,9 @@ int main(int argc, char **argv) {
         case QUORLOCK_SLEEP:
             break;
         }
-        /* all events are known by now, and none of them says that the lock is lost */
-        if (now() >= held_until) {
+        /* No event says that the lock is lost. But if a timeout is due, as after a slow read, it may bring one. */
+        uint64_t time = now();
+        if (time >= held_until && time < next.at) {
             held_until = UINT64_MAX;
             store(path, number + 1);
             has_written = 1;
@@ -200,7 +201,7 @@ int main(int argc, char **argv) {
             quorlock_release(client, asked, lock);
             continue;
         }
-        uint64_t until = next.at < held_until ? next.at : held_until, time = now();
+        uint64_t until = next.at < held_until ? next.at : held_until;
         uint64_t wait_ms = until > time ? (until - time + 999999) / 1000000 : 0;
         poll(sockets, (nfds_t)count, until == UINT64_MAX || wait_ms > 60000 ? 60000 : (int)wait_ms);
         for (int node = 0; node < count; node++)

@@ -103,6 +103,38 @@ fn the_example_in_c_logs_in() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
 
+/// The read blocks for longer than the lease, and the loop renews nothing meanwhile. Another holder has written 20 by then.
+#[test]
+fn the_example_in_c_does_not_write_after_a_slow_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, servers) = (directory.path().join("counter"), servers(1));
+    assert!(
+        Command::new("mkfifo")
+            .arg(&file)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let work = Work {
+        file: &file,
+        times: 1,
+        hold: Duration::ZERO,
+        lease: Duration::from_secs(1),
+        nodes: &addresses(&servers),
+    };
+    let mut client = start(&c_example(), &work);
+    // this returns when the client has opened the pipe to read it
+    let mut pipe = fs::File::create(&file).unwrap();
+    fs::remove_file(&file).unwrap();
+    fs::write(&file, "20\n").unwrap();
+    thread::sleep(work.lease);
+    pipe.write_all(b"7\n").unwrap();
+    drop(pipe);
+    let status = client.wait().unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), "21\n");
+    assert!(status.success());
+}
+
 fn start(program: &Path, work: &Work<'_>) -> Child {
     Command::new(program)
         .arg(work.file)
