@@ -27,8 +27,10 @@ enum quorlock_what {
     QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client */
     QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock. `at` may have
                               * passed; it is 0 if the lock has ended early, for example because its key was deleted */
-    QUORLOCK_RELEASED,       /* `lock` was released. `at` is 0 if the lock had ended before, for example because its key
-                              * was deleted: then another client may have held it during your work */
+    QUORLOCK_RELEASED,       /* `lock` was released. `at` is UINT64_MAX if enough nodes have confirmed that. It is 0 if
+                              * the lock had ended before, for example because its key was deleted: then another client
+                              * may have held it during your work. Otherwise too few nodes have answered, and the key
+                              * may stay until `at` */
     QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };

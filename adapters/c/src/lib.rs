@@ -171,11 +171,14 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
                 },
                 ..news(What::Lost, it.lock)
             },
-            Event::Released(it) if it.verdict == Verdict::ExpiredEarlier => COutput {
-                at: 0,
+            Event::Released(it) => COutput {
+                at: match it.verdict {
+                    Verdict::ExpiredEarlier => 0,
+                    Verdict::Unverified { until } => until.as_nanos(),
+                    Verdict::Verified => NONE,
+                },
                 ..news(What::Released, it.lock)
             },
-            Event::Released(it) => news(What::Released, it.lock),
             Event::Closed(_) => COutput {
                 what: What::Closed,
                 ..next
@@ -379,6 +382,23 @@ mod tests {
             assert!(matches!(released.what, What::Released), "{released:?}");
             assert_eq!(released.at, at);
         }
+    }
+
+    #[test]
+    fn a_release_without_an_answer_says_how_long_the_key_may_stay() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        let lock = acquire(&mut client, b"a");
+        let acquired = next_event(&mut client, &mut sockets);
+        quorlock_release(&mut client, sockets.now().as_nanos(), lock);
+        quorlock_timeout(
+            &mut client,
+            (sockets.now() + Duration::from_secs(3)).as_nanos(),
+        );
+        let mut outputs = core::iter::repeat_with(|| quorlock_poll(&mut client)).take(100);
+        let released = outputs
+            .find(|it| matches!(it.what, What::Released))
+            .unwrap();
+        assert!((acquired.at..NONE).contains(&released.at), "{released:?}");
     }
 
     /// The nodes grant two locks at once, and the caller gives up the second while it handles the first.
