@@ -3,7 +3,8 @@
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let connection = redis::Client::open("redis://10.0.0.1")?.get_connection_manager().await?;
+//! let config = redis::aio::ConnectionManagerConfig::new().set_max_delay(std::time::Duration::from_millis(250));
+//! let connection = redis::Client::open("redis://10.0.0.1")?.get_connection_manager_with_config(config).await?;
 //! let client = quorlock_redis::builder([("10.0.0.1", connection)])?.build()?;
 //! let guard = client.lock("invoice-7").acquire().await?;
 //! guard.run(async { /* .. */ }).await?; // stops the work if the lock is lost
@@ -15,12 +16,19 @@
 //!
 //! The connection must be a `ConnectionManager`, or a `MultiplexedConnection`, which does not reconnect. `quorlock-tokio`
 //! has the same client with its own connections. If the locks use your connections:
+//! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
+//!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
+//! - **A release may hide a loss.** redis-rs does not say that a connection has ended, so the client learns it only from its next
+//!   command. If that command is the release, the client sends it again, and takes a missing key for the work of the first one.
+//!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
+//!   notice that sooner.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
 //! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms.
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline.
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
-//!   [`Client::close`] before your program ends: otherwise a slow node may miss a release, and keep the key until it expires.
+//!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
+//!   That includes the release of a guard that was just dropped.
 //! - All clients of this crate share one thread, which runs until the program ends.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline ends with `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
@@ -66,7 +74,7 @@ pub fn builder<C: Connection>(
     // a node without user, password and database, because the connection has them
     let plain: NodeUrl = "localhost".parse()?;
     for (name, connection) in nodes {
-        let node: NodeUrl = without_tls(name.as_ref()).parse()?;
+        let node: NodeUrl = plain_url(name.as_ref()).parse()?;
         let name = PathBuf::from(node.name());
         names.push(plain.at(Target::Fixed(Address::Unix(name.clone()))));
         connections.insert(name, connection);
@@ -86,11 +94,19 @@ fn runtime() -> io::Result<TokioRuntime> {
     Ok(RUNTIME.get_or_init(|| runtime).clone())
 }
 
-/// The URL with a scheme that does not ask for TLS. It only serves as a name, so it must not need the feature `tls`.
-fn without_tls(url: &str) -> String {
+/// The URL without options, and without TLS. It only serves as a name, so it must not need the feature `tls`.
+fn plain_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
     };
+    // an `@` may be the end of a password, which may contain `?` and `#`
+    let options = rest.find(['?', '#']).map(|at| rest.split_at(at));
+    let rest = options
+        .filter(|(_, it)| !it.contains('@'))
+        .map_or(rest, |it| it.0);
+    if scheme.ends_with("+unix") {
+        return format!("unix://{rest}");
+    }
     let scheme = scheme.replace("rediss", "redis");
     format!("{}://{rest}", scheme.replace("valkeys", "valkey"))
 }
@@ -115,8 +131,12 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     }
 
     async fn connect_unix(&self, name: &Path) -> io::Result<Box<dyn Stream>> {
-        let connection = self.1.get(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok(stream(connection.clone()))
+        let mut connection = self.1.get(name).ok_or(io::ErrorKind::NotFound)?.clone();
+        // If the handshake were the first to fail, the client would suspect TLS or a proxy. An error reply is no failure here.
+        let ping = redis::cmd("PING");
+        let answer = connection.req_packed_command(&ping).await;
+        answer.map_err(io::Error::other)?;
+        Ok(stream(connection))
     }
 
     fn spawn(&self, task: Task) {

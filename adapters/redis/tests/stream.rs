@@ -100,12 +100,19 @@ async fn no_wait_counts_after_redis_rs_has_connected_again() {
 }
 
 #[test]
-fn the_name_of_a_connection_may_be_a_url_with_tls() {
-    for url in ["rediss://user:secret@host:7000", "valkeys://host:7000"] {
+fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
+    for (url, name) in [
+        ("rediss://user:secret@host:7000", "host:7000"),
+        ("rediss://host:7000/#insecure", "host:7000"),
+        ("valkeys://host:7000?protocol=resp3", "host:7000"),
+        ("redis+unix:///run/a.sock?db=1&pass=secret", "/run/a.sock"),
+        ("unix:///run/a.sock?protocol=resp3", "/run/a.sock"),
+        ("valkey+unix:///run/a.sock", "/run/a.sock"),
+    ] {
         let mut errors = VecDeque::new();
         errors.resize_with(1_000, || Err((ErrorKind::Io, "refused").into()));
         let builder = quorlock_redis::builder([(url, Script(Arc::new(Mutex::new(errors))))]);
         let client = builder.unwrap().build().unwrap();
-        assert_eq!(client.nodes().first().unwrap().name, "host:7000");
+        assert_eq!(client.nodes().first().unwrap().name, name);
     }
 }

@@ -11,9 +11,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use quorlock_redis::{AcquireError, Runtime, Stream, Task, Timer, TokioRuntime, Verdict};
+use quorlock_redis::{
+    AcquireError, LostCause, Runtime, Stream, Task, Timer, Timing, TokioRuntime, Verdict,
+};
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background};
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Options, Server};
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
@@ -180,6 +183,66 @@ fn a_restart_behind_a_shared_connection_costs_the_vote() {
     for protocol in ["resp2", "resp3"] {
         runtime.block_on(restart_behind_a_shared_connection(protocol));
     }
+}
+
+/// The crate's docs advise this. Without the pings, the release would be the first to notice the restart, and report no loss.
+#[test]
+fn pings_show_a_restart_before_the_release_does() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let nodes = [("node", client.get_connection_manager().await.unwrap())];
+        let timing = Timing {
+            ping_after: Duration::from_millis(100),
+            ..Timing::default()
+        };
+        let builder = quorlock_redis::builder(nodes).unwrap().timing(timing);
+        let client = builder.build().unwrap();
+        let guard = client.lock("k").acquire().await.unwrap();
+        server.restart_empty();
+        // the first renewal is due after 3.3 s
+        let lost = tokio::time::timeout(Duration::from_secs(2), guard.lost()).await;
+        assert_eq!(lost.unwrap().cause, LostCause::KeyMissing);
+    });
+}
+
+#[test]
+fn a_user_who_may_not_ping_gets_a_lock() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    Connection::to(&server).call(&["ACL", "SETUSER", "default", "-ping"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let mut connection = client.get_connection_manager().await.unwrap();
+        let refused = redis::cmd("PING").exec_async(&mut connection).await;
+        assert_eq!(refused.unwrap_err().code(), Some("NOPERM"));
+        let builder = quorlock_redis::builder([("node", connection)]).unwrap();
+        let request = builder.build().unwrap().lock("k");
+        drop(
+            request
+                .acquire_within(Duration::from_secs(5))
+                .await
+                .unwrap(),
+        );
+    });
+}
+
+/// A lazy connection has not reached its server yet, so the first command shows that the server is down.
+#[test]
+fn a_server_that_is_down_is_not_taken_for_one_with_tls() {
+    let server = Server::start(&Options::new());
+    server.kill();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let config = ConnectionManagerConfig::new().set_number_of_retries(0);
+        let client = redis::Client::open(server.url()).unwrap();
+        let nodes = [("node", client.get_connection_manager_lazy(config).unwrap())];
+        let client = quorlock_redis::builder(nodes).unwrap().build().unwrap();
+        let error = client.ready(Duration::from_secs(1)).await.unwrap_err();
+        let error = error.to_string();
+        assert!(
+            error.contains("refused") && !error.contains("TLS"),
+            "{error}"
+        );
+    });
 }
 
 /// A command of the lock is the first to notice that the server is gone, so redis-rs connects again in the client's runtime.
