@@ -64,6 +64,11 @@ async fn increment(file: PathBuf, guard: &Guard) -> io::Result<u64> {
     // A crash of the process or a full disk must not leave half a file. A former holder must not write to the same new file.
     let new = file.with_extension(guard.owner().to_string());
     fs::write(&new, (number + 1).to_string())?;
+    // `Guard::run` can only stop the work where it awaits, and the write may have taken long
+    if !guard.is_held() {
+        fs::remove_file(new)?;
+        return Err(io::Error::other("the lock is lost"));
+    }
     fs::rename(new, file)?;
     Ok(number + 1)
 }
