@@ -55,7 +55,9 @@ void quorlock_free(struct quorlock *client);
  * once. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
-/* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below. */
+/* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.
+ * Before you write under a lock, check that the `at` of that QUORLOCK_SLEEP has not passed. If it has, the lock may be
+ * lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
 /* Requests a lock with a lease of `lease_ms`, at most 10,000, and waits for up to `wait_ms`; with UINT64_MAX, without a

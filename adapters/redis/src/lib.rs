@@ -19,7 +19,7 @@
 //! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
 //! - **A release may hide a loss.** redis-rs does not say that a connection has ended, so the client learns it only from its next
-//!   command. If that command is the release, the client sends it again, and takes a missing key for the work of the first one.
+//!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
