@@ -305,7 +305,6 @@ impl BlockingJob {
         self,
         work: impl FnOnce(&BlockingGuard) -> Result<T, E>,
     ) -> Result<JobRun<T, E>, RunError> {
-        let asked = Instant::now();
         let guard = match block_on(self.job.acquire_within(Duration::MAX))? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => self.client.guard(guard),
@@ -314,7 +313,7 @@ impl BlockingJob {
         Ok(match guard.run(work)? {
             Ok(done) => {
                 let ended = Instant::now();
-                let rest = self.job.rest(began - asked, ended - began);
+                let rest = self.job.rest(guard.grant().waited, ended - began);
                 let release = block_on(guard.guard.finish(rest));
                 if block_on(self.job.is_marked(&release, ended, rest)) {
                     JobRun::Done(done)

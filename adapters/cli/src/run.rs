@@ -113,7 +113,6 @@ async fn session(
             None => job.at_least(span),
         })
     });
-    let asked = Instant::now();
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
@@ -152,7 +151,7 @@ async fn session(
     let mut is_unmarked = false;
     let release = match job.filter(|_| succeeded) {
         Some(job) => {
-            let rest = job.rest(held_since - asked, held);
+            let rest = job.rest(guard.waited(), held);
             let release = guard.finish(rest).await;
             for part in &release.parts {
                 is_unmarked |= !job.is_marked(&part.told, done, rest).await;
@@ -209,7 +208,10 @@ async fn acquire(
         if let Some(job) = job {
             return Ok(match job.acquire_within(patience).await? {
                 JobTurn::DoneElsewhere(again_in) => Granted::DoneElsewhere(again_in),
-                JobTurn::Mine(guard) => one(guard),
+                JobTurn::Mine(guard) => {
+                    let waited = guard.grant().waited;
+                    Granted::Lock(MultiGuard::one(guard, waited))
+                }
             });
         }
         if let Some(ticket) = &args.ticket

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorlock_core::{CommandError, Keys, Owner, RequestError, StoredLock, event::Holder};
+use quorlock_core::{CommandError, Instant, Keys, Owner, RequestError, StoredLock, event::Holder};
 use smallvec::SmallVec;
 
 use crate::metrics::Metrics;
@@ -217,6 +217,13 @@ impl Client {
     #[must_use]
     pub fn is_cluster(&self) -> bool {
         self.handle.state.is_cluster
+    }
+
+    /// The time by which this client counts leases and waits. Unlike the clock of the [runtime](Self::runtime), it goes on while
+    /// the machine is suspended. Each client has its own origin.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        self.handle.state.now()
     }
 
     /// The runtime of this client. Other code may use its timers and its clock.

@@ -60,9 +60,13 @@ impl CoreClock {
             return None;
         }
         let ahead = u64::try_from(locked(&self.suspends).total).unwrap_or(u64::MAX);
-        let since_origin = at.as_nanos().saturating_sub(ahead);
-        self.monotonic_origin
-            .checked_add(Duration::from_nanos(since_origin))
+        let (at, ahead) = (
+            Duration::from_nanos(at.as_nanos()),
+            Duration::from_nanos(ahead),
+        );
+        // After a long suspend, the time may be before the origin. Some systems can't count that far back.
+        let unshifted = self.monotonic_origin.checked_add(at)?;
+        unshifted.checked_sub(ahead).or(Some(self.monotonic_origin))
     }
 
     /// Like [`monotonic`](Self::monotonic), for the end of a lease. Returns a time in the past if there is no such time.

@@ -97,6 +97,12 @@ impl Guard {
         self.released().await
     }
 
+    /// Replaces the time of the last request by that of all requests, for a caller that has made several.
+    pub(crate) fn after(mut self, waited: Duration) -> Self {
+        self.waited_ns = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
+        self
+    }
+
     /// Forgets the lock without a release: its keys stay on the nodes.
     pub(crate) fn give_away(&self) -> Result<(), UnknownLock> {
         let client = &self.handle.state;
@@ -105,7 +111,8 @@ impl Guard {
 
     async fn released(&mut self) -> Release {
         let client = &self.handle.state;
-        let Outcome::Released(released) = poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
+        let Outcome::Released(released, at) =
+            poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
             // the client's task has ended and reports nothing any more
             return Release::unknown(self.valid_until(), client.names());
@@ -113,7 +120,7 @@ impl Guard {
         self.is_released = true;
         client.relay.wake_all();
         let (verdict, lost) = match released.verdict {
-            Verdict::ExpiredEarlier => (Verdict::ExpiredEarlier, self.loss_in(released.report)),
+            Verdict::ExpiredEarlier => (Verdict::ExpiredEarlier, self.loss_in(released.report, at)),
             Verdict::Unverified { until } => {
                 let until = client.clock.deadline(until);
                 (Verdict::Unverified { until }, None)
@@ -132,11 +139,11 @@ impl Guard {
         }
     }
 
-    /// The loss that a renewal has shown, or that these answers to the release show. Answers after the end of validity show
-    /// no loss: the key may have expired after the work.
-    fn loss_in(&self, report: ReleaseReport) -> Option<Lost> {
-        let (now, valid_until) = (self.handle.state.now(), self.valid_until());
-        let known = self.state.read(|progress| progress.lost(now));
+    /// The loss that a renewal has shown, or that the answers to the release show. They came at the time `at`. After the end of validity,
+    /// they show no loss: the key may have expired after the work.
+    fn loss_in(&self, report: ReleaseReport, at: quorlock_core::Instant) -> Option<Lost> {
+        let valid_until = self.valid_until();
+        let (known, in_time) = self.state.read(|it| (it.lost(at), at < it.valid_until));
         if let Some(cause @ (LostCause::KeyMissing | LostCause::Overtaken)) = known {
             return Some(Lost { cause, valid_until });
         }
@@ -145,7 +152,7 @@ impl Guard {
             (false, true) => LostCause::Overtaken,
             (_, false) => LostCause::KeyMissing,
         };
-        (self.handle.state.runtime.now() < valid_until).then_some(Lost { cause, valid_until })
+        in_time.then_some(Lost { cause, valid_until })
     }
 
     /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on. Returns the new end of

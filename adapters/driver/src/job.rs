@@ -161,7 +161,8 @@ impl Job {
     }
 
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
-    /// must take less than half of it. The time that this host waits for the lock does not move the end of the mark.
+    /// must take less than half of it. The mark lasts for half of the interval from the request for the lock, and for at least an
+    /// eighth of the interval from the end of the work.
     pub fn every(mut self, interval: Duration) -> Self {
         (self.done_for, self.is_scheduled) = (interval / 2, true);
         self
@@ -196,7 +197,6 @@ impl Job {
         self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<JobRun<T, E>, RunError> {
-        let asked = self.now();
         let guard = match self.acquire_within(Duration::MAX).await? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => guard,
@@ -206,7 +206,7 @@ impl Job {
             Ok(done) => {
                 let ended = self.request.handle.state.runtime.now();
                 let ran = self.now().duration_since(began);
-                let rest = self.rest(began.duration_since(asked), ran);
+                let rest = self.rest(guard.grant().waited, ran);
                 let release = guard.finish(rest).await;
                 Ok(if self.is_marked(&release, ended, rest).await {
                     JobRun::Done(done)
@@ -246,14 +246,18 @@ impl Job {
             span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         };
         let mut tried = self.try_first(patience).await;
-        let is_running = matches!(tried, Err(AcquireError::Contended { .. }));
+        // if our lease has expired, another host may have taken over
+        let is_running = matches!(
+            tried,
+            Err(AcquireError::Contended { .. } | AcquireError::Expired { .. })
+        );
         let mut doubt = self.running_at(began).filter(|_| is_running);
         let (mut limit, mut was_contended) = (patience, false);
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
-                        return Ok(JobTurn::Mine(guard));
+                        return Ok(JobTurn::Mine(guard.after(self.now().duration_since(began))));
                     };
                     return Err(self.in_doubt(keys, doubt, began));
                 }
@@ -336,8 +340,8 @@ impl Job {
         within(&**client.runtime(), span, work).await.ok()
     }
 
-    /// How long the mark of a successful job must last. This host has `waited` for its turn, and then the work `ran`. All hosts that
-    /// wait for its end must see the mark, even if the job has taken long.
+    /// How long the mark of a successful job must last. This host has [`waited`](crate::Grant::waited) for its turn, and then the
+    /// work `ran`. All hosts that wait for its end must see the mark, even if the job has taken long.
     #[must_use]
     pub fn rest(&self, waited: Duration, ran: Duration) -> Duration {
         let mut rest = self.done_for.saturating_sub(ran);

@@ -16,7 +16,7 @@ use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex};
 
 use quorlock_core::event::{AcquireFailed, Acquired, Released};
-use quorlock_core::{AcquireRequest, LockId, RequestError};
+use quorlock_core::{AcquireRequest, Instant, LockId, RequestError};
 use rustc_hash::FxHashMap;
 
 use crate::lock_state::LockState;
@@ -101,7 +101,8 @@ pub(crate) enum Outcome {
     /// Another guard of this client may hold the lock. The acquisition goes on, and another outcome follows.
     MayBeHeldHere,
     Refused(AcquireFailed),
-    Released(Released),
+    /// With the time when the client got the answers. The caller may run much later.
+    Released(Released, Instant),
 }
 
 /// The outcomes that callers have not taken yet, and the callers that wait for one.

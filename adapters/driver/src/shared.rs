@@ -413,6 +413,7 @@ impl Shared {
     /// Counts an event, and passes it on to the tasks that wait for its lock. Returns the state of the lock, for the log.
     pub(crate) fn deliver(
         &mut self,
+        now: Instant,
         event: &Event,
         outcomes: &Outcomes,
         wakers: &mut Wakers,
@@ -445,7 +446,7 @@ impl Shared {
         let outcome = match event {
             Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
             Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),
-            Event::Released(released) => Outcome::Released(*released),
+            Event::Released(released) => Outcome::Released(*released, now),
             Event::Closed(_)
             | Event::ExtendFailed(_)
             | Event::Extended(_)

@@ -213,7 +213,7 @@ impl Driver {
                     } else {
                         &mut effects.wakers
                     };
-                    let state = shared.deliver(&event, &self.client.outcomes, wakers);
+                    let state = shared.deliver(now, &event, &self.client.outcomes, wakers);
                     effects.events.push((event, state));
                     if effects.events.len() == EVENTS {
                         break self.deadline;

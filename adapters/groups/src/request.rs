@@ -6,12 +6,11 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{AcquireError, Client, Guard, KeysError, Refusal, Request, Runtime, Timer};
+use quorlock_driver::{AcquireError, Client, Guard, KeysError, Refusal, Request, Timer};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -164,9 +163,9 @@ impl MultiRequest {
 struct PendingParts {
     locks: AllOrNothing,
     parts: Vec<PendingPart>,
-    /// The runtime of the first part, for the clock and the timers.
-    runtime: Arc<dyn Runtime>,
-    requested: Monotonic,
+    /// The client of the first part, for the clock and the timers.
+    client: Client,
+    requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
 }
 
@@ -190,8 +189,7 @@ type PartFuture = Pin<Box<dyn Future<Output = Result<Guard, AcquireError>> + Sen
 
 impl PendingParts {
     fn new(parts: Vec<Request>, patience: Option<Duration>) -> Result<Self, AcquireError> {
-        let first = parts.first().ok_or(KeysError::None)?;
-        let runtime = Arc::clone(first.client().runtime());
+        let client = parts.first().ok_or(KeysError::None)?.client();
         let wait = match patience {
             None => Wait::Forever,
             Some(Duration::ZERO) => Wait::Try,
@@ -211,16 +209,15 @@ impl PendingParts {
         Ok(Self {
             locks: AllOrNothing::new(Instant::ORIGIN, parts.len(), wait, PATIENCE, seed),
             parts,
-            requested: runtime.now(),
-            runtime,
+            requested: client.now(),
+            client,
             timer: None,
         })
     }
 
     /// The time since the request.
     fn waited(&self) -> Duration {
-        let now = self.runtime.now();
-        now.saturating_duration_since(self.requested)
+        self.client.now().duration_since(self.requested)
     }
 
     /// Reports which parts were granted, refused or lost.
@@ -371,8 +368,9 @@ impl Future for PendingParts {
             let Some(due) = this.locks.poll_timeout() else {
                 return Poll::Pending;
             };
-            let due = this.requested + due.duration_since(Instant::ORIGIN);
-            let timer = this.timer.get_or_insert_with(|| this.runtime.timer(due));
+            let runtime = this.client.runtime();
+            let due = runtime.now() + due.duration_since(now);
+            let timer = this.timer.get_or_insert_with(|| runtime.timer(due));
             timer.as_mut().reset(due);
             if timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;

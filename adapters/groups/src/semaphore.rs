@@ -61,9 +61,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 ///
 /// Each permit has a fair queue ([`Fairness::Queue`]), whatever the client uses for other locks. A caller waits in one queue at
 /// first and in up to eight after a while, and tries the other permits in between. There is no strict order between permits. With more
-/// than eight permits, a caller also joins the other queues, one at a time for 4 s each. So if most permits stay held for long,
-/// and a worker asks for the last one again right after each release, a caller may have to wait for about as many of its releases
-/// as there are permits.
+/// than eight permits, a caller also joins the other queues, one at a time for 4 s each. That matters if only one permit ever becomes
+/// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`.
@@ -132,15 +131,9 @@ impl Semaphore {
     /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is
     /// always the latter. A permit that is refused permanently only counts if all are.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
-        let runtime = Arc::clone(
-            self.permits
-                .first()
-                .ok_or(KeysError::None)?
-                .client()
-                .runtime(),
-        );
-        let began = runtime.now();
-        let waited = || runtime.now().saturating_duration_since(began);
+        let client = self.permits.first().ok_or(KeysError::None)?.client();
+        let began = client.now();
+        let waited = || client.now().duration_since(began);
         let left = || patience.saturating_sub(waited());
         let with_whole_time = |mut error: AcquireError| {
             if let Some(refusal) = error.refusal_mut() {

@@ -52,10 +52,10 @@ pub use shards::{
 };
 pub use starving::{
     a_flood_is_cut_off_and_the_others_go_on, a_loss_during_the_last_step_is_reported,
-    a_suspended_host_does_not_run_a_job_again, flood_does_not_stop_the_clock,
-    lost_in_time_without_the_driver, reads_go_on_behind_a_blocked_write,
-    replies_are_read_before_time_is_up, replies_are_read_when_the_runtime_stood_still,
-    suspend_ends_the_lease,
+    a_suspend_counts_as_waiting_time, a_suspended_host_does_not_run_a_job_again,
+    flood_does_not_stop_the_clock, lost_in_time_without_the_driver,
+    reads_go_on_behind_a_blocked_write, replies_are_read_before_time_is_up,
+    replies_are_read_when_the_runtime_stood_still, suspend_ends_the_lease,
 };
 pub use waiting::{
     crowd_on_distinct_keys, crowd_on_the_same_keys, no_request_is_overlooked,
@@ -95,6 +95,7 @@ macro_rules! conformance {
             a_shard_that_is_down_keeps_nothing_of_the_others
             a_silent_address_is_skipped
             a_slot_moves_without_errors
+            a_suspend_counts_as_waiting_time
             a_suspended_host_does_not_run_a_job_again
             a_ticket_that_is_delivered_twice_is_adopted_once
             a_ticket_that_is_lost_ends_with_the_lease

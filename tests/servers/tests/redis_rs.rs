@@ -32,6 +32,7 @@ conformance!(shared, Shared, {
     a_shard_that_is_down_keeps_nothing_of_the_others
     a_silent_address_is_skipped
     a_slot_moves_without_errors
+    a_suspend_counts_as_waiting_time
     a_suspended_host_does_not_run_a_job_again
     cancelled_acquire_leaves_no_key
     cancelled_over_several_shards

@@ -1004,6 +1004,39 @@ fn a_late_release_still_says_that_the_key_was_deleted() {
     assert_eq!(release.lost.map(|it| it.cause), Some(LostCause::KeyMissing));
 }
 
+/// The node answers in time, but the caller's task runs again only after the lease.
+#[test]
+fn a_caller_that_wakes_late_still_learns_that_the_key_was_deleted() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let release = world.clone().run(async move {
+        let guard = client.lock("key").acquire().await.unwrap();
+        world.delete(0, "key");
+        let mut release = pin!(guard.release());
+        assert!(within(&world, Duration::ZERO, &mut release).await.is_none());
+        world.sleep(INTERVAL).await;
+        release.await
+    });
+    assert_eq!(release.lost.map(|it| it.cause), Some(LostCause::KeyMissing));
+}
+
+/// The host is paused between its first try and the answer, and loses the lock. Another host may have done the job since.
+#[test]
+fn a_host_whose_first_lease_has_expired_may_have_missed_the_mark() {
+    let world = Hosts::new(1, 0);
+    let job = world.builder().build().unwrap().job("job").every(INTERVAL);
+    let turn = world.clone().run(async move {
+        world.sleep(Duration::from_secs(1)).await;
+        let mut turn = pin!(job.acquire_within(INTERVAL * 2));
+        assert!(within(&world, Duration::ZERO, &mut turn).await.is_none());
+        world.sleep(Duration::from_secs(1)).await;
+        world.delete(0, "job");
+        world.sleep(INTERVAL * 3 / 5).await;
+        turn.await
+    });
+    assert!(matches!(turn, Err(AcquireError::MayBeDone { .. })));
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use quorlock_driver::{AcquireError, Limits, LostCause, Runtime};
+use quorlock_driver::{AcquireError, JobTurn, Limits, LostCause, Runtime};
+use quorlock_groups::{MultiRequest, Semaphore};
 
 use super::Adapter;
 use super::bench::{
@@ -285,6 +286,42 @@ pub fn suspend_ends_the_lease(adapter: &dyn Adapter) {
     assert_eq!(waiting.join().unwrap().cause, LostCause::Expired);
     let took = start.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+/// Callers wait while the machine is suspended for longer than the client has run. Their times include the suspend.
+pub fn a_suspend_counts_as_waiting_time(adapter: &dyn Adapter) {
+    let (patience, suspend) = (Duration::from_millis(1_500), Duration::from_secs(2));
+    let servers = Fleet::start(1);
+    let bench = Bench::new(adapter);
+    let troubled = Troubled::new(&bench.runtime);
+    let runtime: Arc<dyn Runtime> = Arc::new(troubled.clone());
+    let [other, client] = [&bench.runtime, &runtime].map(|it| client(it, &servers.urls(), |it| it));
+    let [_permit, _part, running] =
+        ["gpu#0", "a", "job"].map(|key| block_on(other.lock(key).acquire()).unwrap());
+    let short = client.lock("short").ttl(Duration::from_millis(500));
+    let short = block_on(short.auto_extend(false).acquire()).unwrap();
+    let (permits, job) = (Semaphore::new(&client, "gpu", 1), client.job("job"));
+    let mut permit = Box::pin(permits.acquire_within(patience));
+    let parts = MultiRequest::new([client.lock("a"), client.lock("b")]);
+    let mut parts = Box::pin(parts.acquire_within(patience));
+    let mut turn = Box::pin(job.acquire_within(Duration::MAX));
+    assert!(poll_once(&mut permit).is_pending() && poll_once(&mut parts).is_pending());
+    assert!(poll_once(&mut turn).is_pending());
+    troubled.suspend(suspend);
+
+    let ended = runtime.now().saturating_duration_since(short.valid_until());
+    assert!(ended > Duration::from_millis(1_400), "{ended:?}");
+    for error in [block_on(permit).unwrap_err(), block_on(parts).unwrap_err()] {
+        assert!(
+            error.refusal().unwrap().waited > suspend * 9 / 10,
+            "{error}"
+        );
+    }
+    drop(running);
+    let Ok(JobTurn::Mine(guard)) = block_on(turn) else {
+        panic!("a job without a mark is ours when its lock is free");
+    };
+    assert!(guard.grant().waited > suspend * 9 / 10);
 }
 
 /// A host waits for a job that another host runs, and its machine is suspended for longer than the shortest mark lasts. When it gets
