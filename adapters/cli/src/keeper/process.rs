@@ -89,6 +89,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         order: Vec::new(),
         signals,
         got: BTreeMap::new(),
+        terminated: Vec::new(),
         witness,
         counted: false,
         ending: None,
@@ -126,6 +127,8 @@ struct Supervision {
     signals: Signals,
     /// When this process itself last received each signal.
     got: BTreeMap<i32, Moment>,
+    /// The processes that have got the last `SIGTERM` for `quorlock`.
+    terminated: Vec<Pid>,
     witness: Option<Witness>,
 
     deadline: Deadline,
@@ -153,8 +156,13 @@ impl Supervision {
             let signals = self.signals.inbox().as_fd();
             alarm.wait([Some(signals), orders, witness].into_iter().flatten(), next)?;
             let now = Moment::now();
-            self.got
-                .extend(self.signals.take().map(|signal| (signal.as_raw(), now)));
+            for signal in self.signals.take() {
+                self.got.insert(signal.as_raw(), now);
+                if signal == Signal::TERM {
+                    // a service manager signals all processes
+                    self.terminated = descendants();
+                }
+            }
             if self.quorlock.is_some() {
                 self.follow_orders();
             }
@@ -164,7 +172,8 @@ impl Supervision {
                 .map(Witness::answers)
                 .unwrap_or_default()
             {
-                self.tree.pass_on(signal);
+                let witness = self.witness.as_ref().map(Witness::pid);
+                self.tree.pass_on(signal, witness);
             }
         }
         let status = match self.tree.state {
@@ -246,29 +255,32 @@ impl Supervision {
         self.tree.state = CommandState::Ended(status);
         if status.signaled() {
             // a signal that kills a script must also end its steps
-            self.end(self.job.kill_after);
+            let is_term = status.terminating_signal() == Some(Signal::TERM.as_raw());
+            let spared = self.terminated.iter().filter(|_| is_term).copied();
+            // many programs skip their cleanup if they get a second signal
+            self.end(self.job.kill_after, &spared.collect::<Vec<_>>());
         } else {
             match self.job.background {
-                Background::Kill => self.end(Duration::ZERO),
+                Background::Kill => self.end(Duration::ZERO, &[]),
                 Background::Leave => {}
                 Background::Wait => self.announce = Some(Moment::now().after(SOON)),
             }
         }
     }
 
-    /// Sends `SIGTERM` to all processes now, and `SIGKILL` after `patience`.
-    fn end(&mut self, patience: Duration) {
+    /// Sends `SIGTERM` to all processes but the `spared` ones now, and `SIGKILL` to all after `patience`.
+    fn end(&mut self, patience: Duration, spared: &[Pid]) {
         if self.ending.is_none() {
             self.ending = Some(Ending::Killed);
             self.deadline.kill = self.deadline.kill.min(Moment::now().after(patience));
-            self.terminate();
+            self.terminate(spared);
         }
     }
 
-    fn terminate(&self) {
-        self.tree.signal_all(Signal::TERM);
+    fn terminate(&self, spared: &[Pid]) {
+        self.tree.signal_all(Signal::TERM, spared);
         // a stopped process handles `SIGTERM` only after it continues
-        self.tree.signal_all(Signal::CONT);
+        self.tree.signal_all(Signal::CONT, &[]);
     }
 
     /// Sends the signals that are due. Returns when to call this again.
@@ -299,7 +311,7 @@ impl Supervision {
             }
             // a command that was not started has nothing to clean up
             if now < kill && self.was_started() {
-                self.terminate();
+                self.terminate(&[]);
                 next = kill;
             } else {
                 if let Some(pid) = self.tree.kill()
@@ -334,7 +346,7 @@ impl Supervision {
                 Ok(0) | Err(_) => {
                     // `quorlock` has died, so the lease is not renewed any more
                     self.quorlock = None;
-                    return self.end(self.job.kill_after);
+                    return self.end(self.job.kill_after, &[]);
                 }
             }
             match serde_json::from_slice(&self.order) {
@@ -369,9 +381,12 @@ impl Supervision {
         let was_sent_to_all = got.is_some_and(|at| Moment::now().since(at) <= AT_ONCE);
         if signal == Signal::CONT {
             if matches!(self.tree.state, CommandState::Stopped) {
-                self.tree.signal_all(signal);
+                self.tree.signal_all(signal, &[]);
             }
             return;
+        }
+        if signal == Signal::TERM && !was_sent_to_all {
+            self.terminated = self.tree.steps();
         }
         // a keeper in the job also gets the signals of the terminal
         if !was_sent_to_all || own_group_and_session()[0] == self.tree.terminal_job {
@@ -380,7 +395,7 @@ impl Supervision {
         if let Some(witness) = &mut self.witness {
             witness.ask(signal);
         } else if !was_sent_to_all {
-            self.tree.pass_on(signal);
+            self.tree.pass_on(signal, None);
         }
     }
 

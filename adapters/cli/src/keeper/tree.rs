@@ -85,10 +85,11 @@ impl ProcessTree {
         matches!(self.state, CommandState::Ended(_))
     }
 
-    /// Passes a signal on, except to processes that have left the terminal's job.
-    pub(super) fn pass_on(&self, signal: Signal) {
+    /// Passes a signal on, except to processes that have left the terminal's job. The `witness` must not get it, or it would
+    /// report that the job has got the next one.
+    pub(super) fn pass_on(&self, signal: Signal, witness: Option<Pid>) {
         if is_for_all_steps(signal) {
-            self.signal_group(signal);
+            self.signal_group(signal, witness);
         } else if !self.outside_job().contains(&self.command) {
             self.signal_command(signal);
         }
@@ -113,6 +114,14 @@ impl ProcessTree {
         found
     }
 
+    /// The processes in the group of the command or in the terminal's job. They get the signals for all steps of a script.
+    pub(super) fn steps(&self) -> Vec<Pid> {
+        let groups = [Some(self.command), self.terminal_job];
+        let mut found = descendants();
+        found.retain(|pid| getpgid(Some(*pid)).is_ok_and(|group| groups.contains(&Some(group))));
+        found
+    }
+
     fn signal_command(&self, signal: Signal) {
         if !self.command_has_ended() {
             let _ = kill_process(self.command, signal);
@@ -121,14 +130,14 @@ impl ProcessTree {
 
     /// Signals the process group of the command, as a terminal does. That includes all steps of a script and all parts of a
     /// pipeline.
-    fn signal_group(&self, signal: Signal) {
+    fn signal_group(&self, signal: Signal, witness: Option<Pid>) {
         match self.terminal_job {
             None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
             Some(_) if !ADOPTS => self.signal_command(signal),
             job => {
-                for pid in descendants() {
+                for pid in descendants_without(witness.as_slice()) {
                     if job.is_none() || getpgid(Some(pid)).ok() == job {
                         let _ = kill_process(pid, signal);
                     }
@@ -137,12 +146,12 @@ impl ProcessTree {
         }
     }
 
-    /// Signals all processes, including those in other groups and sessions.
-    pub(super) fn signal_all(&self, signal: Signal) {
+    /// Signals all processes, including those in other groups and sessions. On Linux, it leaves out the `spared` ones.
+    pub(super) fn signal_all(&self, signal: Signal, spared: &[Pid]) {
         if !ADOPTS {
-            return self.signal_group(signal);
+            return self.signal_group(signal, None);
         }
-        for pid in descendants() {
+        for pid in descendants().into_iter().filter(|it| !spared.contains(it)) {
             let _ = kill_process(pid, signal);
         }
     }
@@ -151,7 +160,7 @@ impl ProcessTree {
     /// another. Returns a process that belongs to another user and can't be killed.
     pub(super) fn kill(&self) -> Option<Pid> {
         if !ADOPTS {
-            self.signal_group(Signal::KILL);
+            self.signal_group(Signal::KILL, None);
             return None;
         }
         kill_all(descendants(), self.terminal_job)

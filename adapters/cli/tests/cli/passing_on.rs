@@ -226,6 +226,34 @@ fn a_signal_to_all_processes_comes_once() {
     );
 }
 
+/// The signal kills the script, and the keeper then ends its steps. Many programs skip their cleanup at a second signal. But a step
+/// in another session has not got the first one, and neither has a step that began later.
+#[test]
+fn the_steps_of_a_script_that_dies_get_its_signal_once() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let step = "trap 'echo $1; touch $1.got' TERM; touch $1; while [ -e $1 ]; do sleep 0.01; done";
+    std::fs::write(marks.path("step"), step).unwrap();
+    // the script dies only after the first signal has arrived, so that the two do not merge
+    let script = "trap : TERM; sh step near & setsid sh step far & wait
+        sh step late & until [ -e late -a -e near.got ]; do sleep 0.01; done; trap - TERM; kill $$";
+    let running = run_script(&fleet, &marks, &[], script);
+    marks.wait_for("near");
+    marks.wait_for("far");
+    running.signal(Signal::TERM);
+    marks.wait_for("far.got");
+    marks.wait_for("late.got");
+    // a second signal would arrive at about the same time
+    thread::sleep(Duration::from_millis(200));
+    for step in ["far", "late", "near"] {
+        std::fs::remove_file(marks.path(step)).unwrap();
+    }
+    let outcome = running.finish();
+    let mut got: Vec<_> = outcome.stdout.lines().collect();
+    got.sort_unstable();
+    assert_eq!((outcome.code(), &*got), (143, &["far", "late", "near"][..]));
+}
+
 #[test]
 fn a_signal_ends_the_wait_and_leaves_nothing() {
     let _turn = turn::take();

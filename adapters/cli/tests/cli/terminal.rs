@@ -157,6 +157,23 @@ fn each_signal_comes_once() {
     check_signals("sh start\n", &[]);
 }
 
+/// If the witness got the first signal too, it would report that the job has got the second one.
+#[test]
+fn a_repeated_signal_is_passed_on_each_time() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let quorlock = shell.run(&fleet[0], &[], TRAPS);
+    for count in 1..=3 {
+        kill_process(quorlock, Signal::TERM).unwrap();
+        wait_until("the signal", || {
+            (shell.marks().wait_for("got") == "TERM\n".repeat(count)).then_some(())
+        });
+    }
+    std::fs::remove_file(shell.marks().path("ready")).unwrap();
+    wait_for_death(quorlock);
+}
+
 /// `timeout` leaves the job too. With `exec`, `quorlock` leads the session, as with `ssh -t`.
 #[test]
 fn each_signal_reaches_a_command_that_has_left_the_job() {
