@@ -181,10 +181,11 @@ impl Acquisition {
     /// A rival that has the first node keeps its votes, and needs the nodes that the other rivals release. If a crowd asked for
     /// these nodes at once, it would split their votes again, and each release would wake it again.
     fn rounds_to_wait(&mut self, held_on: NodeSet) -> u32 {
+        let will_report = held_on.intersection(self.pushed_by);
         let history = self.history_mut();
         let rivals = history.contention.wake();
         match history.last_round.and_then(|round| round.first_rival()) {
-            Some(first) if held_on.contains(first) => rivals * DURING_SPLIT_VOTE,
+            Some(first) if will_report.contains(first) => rivals * DURING_SPLIT_VOTE,
             Some(_) | None => rivals,
         }
     }

@@ -1,12 +1,14 @@
 //! Acquiring a lock: rounds and their votes, nodes that come and go, and several clients at once.
 
-use quorlock_core::commands::{NextStep, NodeState, Operation};
+use quorlock_core::commands::{NextStep, NodeState, Operation, ServerInfo};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::{
     AcquireRequest, Event, Fairness, Keys, Problem, RequestError, Ttl, TtlError, Wait,
 };
 
-use crate::support::told::{LEFT, asks_by, free, refuse, waiting, world, world_of};
+use crate::support::told::{
+    LEFT, asks_by, connect, free, refuse, waiting, waiting_in, world, world_of,
+};
 use crate::support::{
     Command, Said, TTL, VALIDITY, World, acquired, at, config, failed, failure, held, millis, node,
     nodes,
@@ -1051,6 +1053,24 @@ fn a_waiter_woken_in_vain_pauses_for_up_to_eight_rounds() {
     assert!(pauses[0].is_zero(), "{pauses:?}");
     let longest = pauses.iter().max().unwrap();
     assert!(*longest > millis(4 * ROUND), "{pauses:?}");
+}
+
+/// The holder's lease is fresh, so it looks like a rival that keeps the first node. But that node will never report its release.
+#[test]
+fn a_waiter_does_not_pause_for_a_node_that_sends_no_messages() {
+    let mut world = World::unconnected(&config(3));
+    world.ready_with(0, ServerInfo::default());
+    (1..3).for_each(|index| connect(&mut world, index));
+    let mut world = waiting_in(world);
+    for _ in 0..50 {
+        (1..3).for_each(|index| free(&mut world, index));
+        let longest = world.now + millis(8 * ROUND);
+        assert!(asks_by(&mut world, longest.as_nanos().div_ceil(1_000_000)));
+        let command = world.last.clone().unwrap();
+        world.now += millis(ROUND);
+        (0..3).for_each(|index| world.answer(index, &command, held(TTL)));
+        while world.poll_command().is_some() {}
+    }
 }
 
 /// Node 0 is free, node 1 has a key that stays, and node 2 is free but 30 ms away.
