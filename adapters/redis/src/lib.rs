@@ -24,7 +24,8 @@
 //!   notice that sooner.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
-//! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms.
+//! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms. So they rarely get a lock that
+//!   the tasks of another client want without a break. Use [`Fairness::QUEUE`] for such locks.
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline.
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
