@@ -313,6 +313,14 @@ impl Acquisition {
         self.request.wait.deadline() <= cx.now + (cx.round_took * rounds).min(waited / 4)
     }
 
+    /// Whether the lock has waited in the client for long, and has only just begun to ask the nodes. Fair queues do not count,
+    /// because they promise an order.
+    pub(crate) fn has_just_got_its_turn(&self, cx: &Context) -> bool {
+        let is_first_round = self.attempt == 1 && self.places.is_none();
+        let has_waited = |round: Round| self.received + cx.round_took * 2 < round.started;
+        is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
+    }
+
     /// Takes the lock over from another lock of this client, which ends with this release.
     pub(crate) fn take_over(&mut self, cx: &mut Context, mut release: PendingRelease) -> Next {
         if self.request.keys.are_several() {

@@ -94,6 +94,13 @@ impl KeyQueue {
         self.front
     }
 
+    /// Lets the newest lock overtake the others. Call [`advance`](Self::advance) next, because the lock does not know its new place.
+    pub(super) fn prefer_newest(&mut self) {
+        if let Some((_, newest)) = self.waiting.pop_last() {
+            self.waiting.insert(0, newest);
+        }
+    }
+
     /// Lets the other clients go first, until `head_start`.
     pub(super) const fn end_turn(&mut self, head_start: Instant) {
         (self.handovers, self.turn_ends) = (0, None);

@@ -593,8 +593,12 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let report_by = report.then(|| self.cx.now + self.cx.config.timing.release_timeout);
+        let mut was_too_late = false;
         let ended = self.table.with(id, |lock| match lock {
-            Lock::Acquiring(acquisition) => (acquisition.cancel(&self.cx), false),
+            Lock::Acquiring(acquisition) => {
+                was_too_late = acquisition.has_just_got_its_turn(&self.cx);
+                (acquisition.cancel(&self.cx), false)
+            }
             Lock::Held(lease) | Lock::Lost(lease) => {
                 (Some(lease.release(&self.cx, report_by, done_until)), true)
             }
@@ -610,6 +614,10 @@ impl Locks {
             self.cx.start_release(release);
         }
         if let Some(queue) = queue {
+            // The callers behind it are probably about to give up too. If each got a turn, no round would win under overload.
+            if was_too_late && let Some(queue) = self.queues.get_mut(queue) {
+                queue.prefer_newest();
+            }
             self.call_next(queue, None);
         }
     }
