@@ -3,8 +3,8 @@
 //! ```text
 //! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
-//! INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
-//!   [CLIENT ID, CLIENT SETNAME], [SELECT db], SCRIPT LOAD x 7 (one write)
+//! [SELECT db], INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
+//!   [CLIENT ID, CLIENT SETNAME], SCRIPT LOAD x 7 (one write)
 //! [CLIENT KILL ID old] ────────────────────> ready
 //! ```
 //!
@@ -239,6 +239,15 @@ impl Handshake {
     /// Writes all other commands at once.
     fn settle(&mut self, config: &NodeConfig, resp3: bool, out: &mut BytesMut) {
         self.info.pushes = resp3;
+        // this comes first, because the user may have rights in this database only
+        if config.database != 0 {
+            let database = config.database.to_string();
+            self.ask(
+                out,
+                HandshakeStep::Select,
+                &[b"SELECT", database.as_bytes()],
+            );
+        }
         self.ask(out, HandshakeStep::InfoServer, &[b"INFO", b"server"]);
         self.ask(out, HandshakeStep::InfoMemory, &[b"INFO", b"memory"]);
         self.ask(
@@ -263,14 +272,6 @@ impl Handshake {
                 let command: [&[u8]; 3] = [b"CLIENT", b"SETNAME", name.as_bytes()];
                 self.ask(out, HandshakeStep::Optional, &command);
             }
-        }
-        if config.database != 0 {
-            let database = config.database.to_string();
-            self.ask(
-                out,
-                HandshakeStep::Select,
-                &[b"SELECT", database.as_bytes()],
-            );
         }
         for script in script::ALL {
             let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];

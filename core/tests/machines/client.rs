@@ -34,8 +34,9 @@ fn debug_texts_show_no_password() {
     check(&wire);
     assert!(wire.sent().contains("secret"));
     wire.receive(HELLO);
+    wire.receive("+OK\r\n");
     wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len() + 1));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     wire.sent();
     wire.client.set_credentials(wire.now, node(0), credentials);
     check(&wire);
@@ -53,15 +54,15 @@ fn nothing_is_sent_behind_hello_before_its_answer() {
     assert_eq!(wire.sent(), hello);
     wire.receive(HELLO);
     let rest = wire.sent();
-    assert!(rest.starts_with("*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n"));
-    assert!(rest.contains("*2\r\n$6\r\nSELECT\r\n$1\r\n5\r\n"));
+    assert!(rest.contains("*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n"));
+    assert!(rest.starts_with("*2\r\n$6\r\nSELECT\r\n$1\r\n5\r\n"));
     assert_eq!(rest.matches("$4\r\nLOAD\r\n").count(), script::ALL.len());
     assert!(
         !rest.contains(&format!("EVALSHA\r\n$40\r\n{}", script::ACQUIRE.sha)),
         "no lock before the handshake is done"
     );
-    wire.receive(&info(RUN));
     wire.receive("+OK\r\n");
+    wire.receive(&info(RUN));
     wire.receive(&"+a\r\n".repeat(script::ALL.len() - 1));
     assert_eq!(wire.sent(), "");
     wire.receive("+a\r\n");
@@ -93,7 +94,7 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
         ] {
             assert!(rest.contains(part), "{part} in {rest}");
         }
-        wire.receive("$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-NOSCRIPT\r\n-ERR\r\n:7\r\n+OK\r\n+OK\r\n");
+        wire.receive("+OK\r\n$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-NOSCRIPT\r\n-ERR\r\n:7\r\n+OK\r\n");
         wire.receive(&"-NOPERM\r\n".repeat(script::ALL.len() - 1));
         assert!(wire.client.problem(wire.now, node(0)).is_some());
         wire.receive("-ERR unknown command\r\n");
@@ -126,7 +127,6 @@ fn a_database_that_is_not_there_is_an_error() {
     let mut wire = Wire::new(with_password(None));
     wire.connect();
     wire.receive(HELLO);
-    wire.receive(&info(RUN));
     wire.receive("-ERR DB index is out of range\r\n");
     assert!(
         wire.client
@@ -665,8 +665,9 @@ fn credentials_that_change_during_a_handshake_are_used_after_it() {
     };
     wire.client.set_credentials(wire.now, node(0), new);
     wire.receive(HELLO);
+    wire.receive("+OK\r\n");
     wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len() + 1));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     assert_eq!(wire.client.problem(wire.now, node(0)), None, "ready");
     assert!(
         wire.sent().contains("fresh"),
