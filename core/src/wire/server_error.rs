@@ -9,6 +9,9 @@ use core::fmt;
 /// The most bytes that are kept of a server's error.
 const MESSAGE_MAX: usize = 256;
 
+/// After these words, a server repeats the arguments of a command that it does not know. One of them may be a password.
+const ARGUMENTS: &[u8] = b", with args beginning with";
+
 /// An error reply of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServerError {
@@ -79,6 +82,8 @@ impl ServerError {
     /// Reads the line of an error, without its leading `-`.
     #[must_use]
     pub fn new(line: &[u8]) -> Self {
+        let arguments = line.windows(ARGUMENTS.len()).position(|it| it == ARGUMENTS);
+        let line = arguments.and_then(|at| line.get(..at)).unwrap_or(line);
         // a new error of a future server costs a vote, but does not stop the client
         let kind = classify(line).unwrap_or(ErrorKind::Transient);
         let text = String::from_utf8_lossy(line.get(..MESSAGE_MAX).unwrap_or(line));

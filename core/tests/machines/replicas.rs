@@ -281,6 +281,7 @@ fn a_server_whose_replicas_cannot_be_waited_for_is_named() {
     ] {
         let wire = greeted(replicated(1, FSYNC), &format!("-{refusal}\r\n"));
         let problem = wire.client.problem(wire.now, node(0)).unwrap();
+        let refusal = refusal.split(", with args").next().unwrap();
         assert_eq!(problem, Problem::CannotWait(refusal.into()));
         assert!(problem.is_permanent());
         let words = format!("it can't wait for its replicas: {refusal}");
