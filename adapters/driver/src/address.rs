@@ -1,14 +1,20 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
+use core::future::poll_fn;
 use core::net::SocketAddr;
+use core::task::{Poll, ready};
 use core::time::Duration;
 use std::io;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_core::Endpoint;
 
+use crate::mutex::locked;
 use crate::runtime::{Runtime, Stream, within};
 use crate::tls::Tls;
 
@@ -64,15 +70,61 @@ pub(crate) async fn connect(
     runtime: &dyn Runtime,
     address: &Address,
 ) -> io::Result<Box<dyn Stream>> {
+    connect_with(runtime, address, |host, port| runtime.resolve(host, port)).await
+}
+
+/// Like [`connect`], with a function that looks up the name of the host.
+pub(crate) async fn connect_with<'a, F: Future<Output = io::Result<Vec<SocketAddr>>>>(
+    runtime: &dyn Runtime,
+    address: &'a Address,
+    resolve: impl FnOnce(&'a str, u16) -> F,
+) -> io::Result<Box<dyn Stream>> {
     let (host, port, tls) = match address {
         Address::Tcp { host, port, tls } => (host, *port, tls),
         Address::Unix(path) => return runtime.connect_unix(path).await,
     };
-    let addresses = runtime.resolve(host, port).await?;
+    let addresses = resolve(host, port).await?;
     let stream = race(runtime, addresses).await?;
     match tls {
         Some(tls) => tls.secure(runtime, stream, host).await,
         None => Ok(stream),
+    }
+}
+
+/// A lookup that has taken this long is replaced by a new one.
+const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
+
+/// The open lookup of one name, and when it began. It outlives an attempt to connect, so that the next attempt gets its result. If
+/// the first name server is down, each lookup takes as long as a whole attempt may.
+#[derive(Clone, Default)]
+pub(crate) struct Lookup(Arc<Mutex<Option<(Instant, Resolving)>>>);
+
+type Resolving = BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+
+impl Lookup {
+    /// Waits for the open lookup, or starts one. Each result is used once.
+    pub(crate) async fn resolve(
+        &self,
+        runtime: &Arc<dyn Runtime>,
+        host: &str,
+        port: u16,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let now = runtime.now();
+        locked(&self.0).take_if(|(began, _)| *began + LONGEST_LOOKUP < now);
+        let start = || {
+            let (runtime, host) = (Arc::clone(runtime), host.to_owned());
+            (
+                now,
+                async move { runtime.resolve(&host, port).await }.boxed(),
+            )
+        };
+        poll_fn(|cx| {
+            let mut open = locked(&self.0);
+            let addresses = ready!(open.get_or_insert_with(start).1.poll_unpin(cx));
+            *open = None;
+            Poll::Ready(addresses)
+        })
+        .await
     }
 }
 

@@ -254,8 +254,10 @@ impl Builder {
         let name = name.replace(|it: char| !it.is_ascii_graphic(), "_");
         let name = format!("{name}@{:08x}", u128::from_be_bytes(id) >> 96);
         config.seed = u64::from_ne_bytes(random()?);
+        let largest_reply = config.decode_limits().frame;
         let connections = self.nodes.iter();
-        let connections = connections.map(|node| Transport::new(node.target().clone()));
+        let connections =
+            connections.map(|node| Transport::new(node.target().clone(), largest_reply));
         let connections = connections.collect();
         config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
         config.cluster = cluster_of(&self.seeds)?;

@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Conn, Credentials, Output};
 
-use crate::address::Address;
+use crate::address::{Address, Lookup};
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::sentinels::NewestPrimary;
@@ -21,8 +21,8 @@ use crate::target::Target;
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
 const READ_PER_WAKE: usize = 64 * 1024;
 
-/// A node may send this many bytes more than it has received. This is twice the largest reply that the core accepts by default.
-const FLOOD: u64 = 2 * 1024 * 1024;
+/// A node may send this many bytes more than it has received, or twice the largest reply that the core accepts if that is more.
+const FLOOD: usize = 2 * 1024 * 1024;
 
 /// While the node sends nothing, its excess falls by this many bytes per microsecond.
 const FORGOTTEN: u64 = 8;
@@ -50,6 +50,7 @@ pub(crate) struct Transport {
     pub(crate) conn: Option<Conn>,
     target: Target,
     newest: NewestPrimary,
+    lookup: Lookup,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -76,6 +77,8 @@ pub(crate) struct Transport {
     /// How many bytes were read since the task was woken.
     taken: usize,
     flood: Flood,
+    /// The highest level of `flood`; see [`FLOOD`].
+    flood_limit: u64,
 }
 
 /// How many bytes a node has sent beyond those that were written to it.
@@ -103,11 +106,12 @@ pub(crate) struct TransportEvents {
 }
 
 impl Transport {
-    pub(crate) fn new(target: Target) -> Self {
+    pub(crate) fn new(target: Target, largest_reply: usize) -> Self {
         Self {
             conn: None,
             target,
             newest: NewestPrimary::default(),
+            lookup: Lookup::default(),
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -121,6 +125,7 @@ impl Transport {
             read: true,
             taken: 0,
             flood: Flood::default(),
+            flood_limit: FLOOD.max(largest_reply.saturating_mul(2)) as u64,
         }
     }
 
@@ -142,12 +147,13 @@ impl Transport {
         self.provider = provider.clone().map(|it| (it, Arc::clone(runtime)));
         let runtime = Arc::clone(runtime);
         let (target, newest) = (self.target.clone(), self.newest.clone());
+        let lookup = self.lookup.clone();
         let connecting = async move {
             let login = match provider {
                 Some(provider) => Some(provider.login().await?),
                 None => None,
             };
-            let (stream, watch) = target.connect_watched(&runtime, &newest).await?;
+            let (stream, watch) = target.connect_watched(&runtime, &newest, &lookup).await?;
             let moved =
                 watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
             Ok((stream, moved, login))
@@ -221,7 +227,7 @@ impl Transport {
             }
         }
         self.read(cx, scratch, now);
-        if self.flood.level > FLOOD {
+        if self.flood.level > self.flood_limit {
             let words = "it sends far more than it was asked for: is it a Redis server?";
             self.fail(&io::Error::other(words));
         }

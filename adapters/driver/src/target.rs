@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 
-use crate::address::{Address, connect};
+use crate::address::{Address, Lookup, connect, connect_with};
 use crate::runtime::{Runtime, Stream};
 use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
 use crate::tls::Tls;
@@ -53,7 +53,7 @@ impl Target {
     /// The node can't be reached, or no sentinel knows its address.
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self
-            .connect_watched(runtime, &NewestPrimary::default())
+            .connect_watched(runtime, &NewestPrimary::default(), &Lookup::default())
             .await?;
         Ok(stream)
     }
@@ -64,9 +64,13 @@ impl Target {
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
+        lookup: &Lookup,
     ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
         match self {
-            Self::Fixed(address) => Ok((connect(&**runtime, address).await?, None)),
+            Self::Fixed(address) => {
+                let resolve = |host, port| lookup.resolve(runtime, host, port);
+                Ok((connect_with(&**runtime, address, resolve).await?, None))
+            }
             Self::Watched(sentinels) => {
                 let mut watch = sentinels.find(runtime, newest).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());

@@ -52,6 +52,8 @@ const WATCH: Duration = Duration::from_secs(1);
 pub(crate) struct Driver {
     client: Arc<ClientState>,
     scratch: Box<[u8]>,
+    /// The size of the largest reply that the core accepts.
+    largest_reply: usize,
     alarm: Option<TaskTimer>,
     /// When the core wants to be called again.
     deadline: Option<Instant>,
@@ -106,8 +108,10 @@ struct Activity {
 
 impl Driver {
     pub(crate) fn new(client: Arc<ClientState>) -> Self {
+        let largest_reply = client.lock().core.config().decode_limits().frame;
         Self {
             client,
+            largest_reply,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
             alarm: None,
             deadline: None,
@@ -256,7 +260,7 @@ impl Driver {
             return;
         };
         if let Some(address) = address {
-            place(connections, conn.node(), address);
+            place(connections, conn.node(), address, self.largest_reply);
         }
         let (runtime, provider) = (&self.client.runtime, self.client.provider.as_ref());
         match (connections.get_mut(conn.node().index()), output) {
@@ -379,12 +383,12 @@ impl Future for Driver {
 }
 
 /// Adds a connection for a new node of the cluster, or replaces that of a former one.
-fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address) {
+fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address, largest_reply: usize) {
     let target = Target::Fixed(address);
     match connections.get_mut(node.index()) {
         Some(connection) if *connection.target() == target => {}
-        Some(connection) => *connection = Transport::new(target),
-        None => connections.push(Transport::new(target)),
+        Some(connection) => *connection = Transport::new(target, largest_reply),
+        None => connections.push(Transport::new(target, largest_reply)),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-use quorlock_resp::{DecodeLimits, encode};
+use quorlock_resp::encode;
 
 use super::{CoreClient, Output};
 use crate::cluster::endpoint::Endpoint;
@@ -42,7 +42,7 @@ impl CoreClient {
         let node = self.locks.cx.add_node()?;
         let mut config = cluster.config.node.clone();
         config.name = alloc::format!("{endpoint}");
-        let limits = widened(self.config.limits.decoder);
+        let limits = self.config.decode_limits();
         let mut link = Link::new(config, limits, self.config.replication);
         link.session.needs.cluster = true;
         place(&mut cluster.endpoints, node, endpoint);
@@ -199,40 +199,10 @@ impl CoreClient {
     }
 }
 
-/// The limits for a connection to a cluster. Its map of slots may be long: up to one range for each slot, and each range lists
-/// all its nodes.
-fn widened(limits: DecodeLimits) -> DecodeLimits {
-    DecodeLimits {
-        elements: limits.elements.max(1 << 19),
-        frame: limits.frame.max(8 << 20),
-        ..limits
-    }
-}
-
 /// Stores the value for a node, either in a new place at the end or in that of a former node.
 fn place<T>(places: &mut Vec<T>, node: NodeId, value: T) {
     match places.get_mut(node.index()) {
         Some(place) => *place = value,
         None => places.push(value),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_map_has_room_whatever_the_limits_for_locks() {
-        for (elements, frame) in [(1, 1), (1 << 20, 1 << 30)] {
-            let limits = DecodeLimits {
-                elements,
-                frame,
-                ..DecodeLimits::DEFAULT
-            };
-            let widened = widened(limits);
-            assert_eq!(widened.elements, elements.max(524_288));
-            assert_eq!(widened.frame, frame.max(8_388_608));
-            assert_eq!(widened.depth, limits.depth);
-        }
     }
 }

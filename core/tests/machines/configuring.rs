@@ -3,7 +3,8 @@
 use core::time::Duration;
 
 use quorlock_core::{
-    Backoff, Config, ConfigError, Credentials, Limits, MAX_NODES, NodeConfig, Quorum,
+    Backoff, ClusterConfig, Config, ConfigError, Credentials, Endpoint, Limits, MAX_NODES,
+    NodeConfig, Quorum,
     commands::RunId,
     event::{NodeVerdict, Warning},
 };
@@ -159,4 +160,18 @@ fn a_run_id_in_letters() {
 fn a_node_is_named_by_its_number() {
     assert_eq!(node(3).to_string(), "node 3");
     assert_eq!(format!("{:?}", nodes(&[2, 0])), "{0, 2}");
+}
+
+#[test]
+fn a_map_has_room_whatever_the_limits_for_locks() {
+    for (elements, frame) in [(1, 1), (1 << 20, 1 << 30)] {
+        let mut config = config(1);
+        (config.limits.decoder.elements, config.limits.decoder.frame) = (elements, frame);
+        assert_eq!(config.decode_limits(), config.limits.decoder);
+        config.cluster = Some(ClusterConfig::new([Endpoint::new("seed", 1)]));
+        let widened = config.decode_limits();
+        assert_eq!(widened.elements, elements.max(524_288));
+        assert_eq!(widened.frame, frame.max(8_388_608));
+        assert_eq!(widened.depth, config.limits.decoder.depth);
+    }
 }
