@@ -2,19 +2,25 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use core::future::pending;
+use core::net::SocketAddr;
+use core::pin::Pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpListener;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Builder, Credentials, Login, RestartCheck, Ttl, Warning};
+use quorlock_driver::{
+    Builder, Credentials, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing, Ttl, Warning,
+};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
-use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::servers::{Make, Options, Server};
+use quorlock_tokio::TokioRuntime;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -141,4 +147,89 @@ fn a_request_for_credentials_that_hangs_is_repeated() {
     for _ in 0..3 {
         call.recv_timeout(PATIENCE).unwrap();
     }
+}
+
+/// Valkey checks the database of each command, including those with which the handshake tries the rights of the user.
+#[test]
+fn a_user_may_be_limited_to_its_database() {
+    let program = match Make::Valkey9.program() {
+        Ok(program) => program,
+        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
+    };
+    let options = Options::new().with_binary(program);
+    let server = Server::start(&options.with_line("user locks on >word ~* &* +@all db=3"));
+    let url = format!("redis://locks:word@{}/3", server.address());
+    let client = builder().nodes([url]).unwrap().build().unwrap();
+    drop(block_on(client.lock("key").acquire_within(PATIENCE)).unwrap());
+}
+
+/// A server repeats the arguments of a command that it does not know.
+#[test]
+fn a_server_without_auth_does_not_show_the_password() {
+    let options = Options::new().with_line("rename-command AUTH \"\"");
+    let server = Server::start(&options.with_line("rename-command HELLO \"\""));
+    let url = format!("redis://:secret@{}", server.address());
+    let client = builder().nodes([url]).unwrap().build().unwrap();
+    let error = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap_err();
+    let text = format!("{error} {error:?}");
+    assert!(
+        text.contains("'AUTH'") && !text.contains("secret"),
+        "{text}"
+    );
+}
+
+/// The node has every second slot, and a long name. So its map of slots takes 2.6 MB.
+#[test]
+fn a_large_map_of_slots_is_no_flood() {
+    let options = Options::new().with_line("cluster-enabled yes");
+    let name = format!("cluster-announce-hostname {}", "n".repeat(250));
+    let server = Server::start(&options.with_line(name));
+    let slots: Vec<_> = (0..16_384).step_by(2).map(|it| it.to_string()).collect();
+    let mut command = vec!["CLUSTER", "ADDSLOTS"];
+    command.extend(slots.iter().map(String::as_str));
+    Connection::to(&server).call(&command);
+    let client = builder().cluster([server.url()]).unwrap().build().unwrap();
+    // the key is in slot 3300
+    wait_until("the map", || client.voters(b"b").is_some());
+}
+
+/// Looks names up as slowly as a host does whose first name server is down.
+#[derive(Debug)]
+struct SlowNames(TokioRuntime, Duration);
+
+#[async_trait::async_trait]
+impl Runtime for SlowNames {
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        self.timer(self.now() + self.1).await;
+        self.0.resolve(host, port).await
+    }
+
+    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        self.0.connect_tcp(address).await
+    }
+
+    fn spawn(&self, task: Task) {
+        self.0.spawn(task);
+    }
+
+    fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
+        self.0.timer(at)
+    }
+}
+
+/// By default, both the client and glibc wait for 5 s.
+#[test]
+fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
+    let server = Server::start(&Options::new());
+    let timing = Timing {
+        connect_timeout: Duration::from_millis(300),
+        ..Timing::DEFAULT
+    };
+    let names = SlowNames(
+        TokioRuntime::on_own_thread().unwrap(),
+        Duration::from_secs(1),
+    );
+    let builder = Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off);
+    let client = builder.timing(timing).nodes([server.url()]).unwrap();
+    block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
 }
