@@ -178,6 +178,9 @@ impl Builder {
     /// tokens that expire. It replaces the credentials in the URLs. An open connection logs in again after
     /// [`Login::renew_after`].
     ///
+    /// The function runs in the client's task, so it must not block for long. Meanwhile, no lease is renewed, and
+    /// [`Guard::lost`](crate::Guard::lost) may be late.
+    ///
     /// ```
     /// use quorlock_driver::{Credentials, Login};
     ///

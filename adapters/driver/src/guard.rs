@@ -363,7 +363,8 @@ fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
 /// The future of [`Guard::lost`]. It is ready when the lock is lost, or shortly before the validity ends, because timers may fire
 /// late. The margin is [`Timing::lost_notice`](quorlock_core::Timing), but at most an eighth of the lease.
 ///
-/// It has its own timer and reads the clock at each poll, so it is on time even if the client's task does not run.
+/// It has its own timer and reads the clock at each poll, so it is on time even if the client's task does not run. But with tokio,
+/// that timer needs the thread of the client's runtime: a [login](crate::Builder::logins) or a log subscriber must not block it.
 #[must_use = "a future does nothing unless it is polled"]
 pub struct LostFuture {
     client: Arc<ClientState>,
