@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select};
 use quorlock_core::{
-    FencingToken, Keys, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
+    FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
     event::{Acquired, NodeVerdict, ReleaseReport, Verdict},
 };
 
@@ -81,9 +81,7 @@ impl Guard {
     /// in the background. If the client's task is held up until the lease ends, the verdict may be
     /// [`ExpiredEarlier`](Verdict::ExpiredEarlier) although this was called in time.
     pub async fn release(mut self) -> Release {
-        self.handle
-            .state
-            .submit(Submission::Release(self.state.id()));
+        self.handle.state.submit(Submission::Release(self.end()));
         self.released().await
     }
 
@@ -92,9 +90,18 @@ impl Guard {
     ///
     /// If too few nodes answer, this waits until the lease or the mark ends, but at most for 10 s.
     pub async fn finish(mut self, span: Duration) -> Release {
-        let client = &self.handle.state;
-        client.with_core(|shared, now, _| shared.core.finish(now, self.state.id(), span).ok());
+        let (client, lock) = (&self.handle.state, self.end());
+        client.with_core(|shared, now, _| shared.core.finish(now, lock, span).ok());
         self.released().await
+    }
+
+    /// Wakes the tasks that wait in [`lost`](Self::lost), and returns the id of the lock. This must come before the release is
+    /// sent: from then on, another client may hold the lock.
+    fn end(&self) -> LockId {
+        let mut wakers = Wakers::new();
+        self.state.end(LostCause::Released, &mut wakers);
+        wake(&mut wakers);
+        self.state.id()
     }
 
     /// Replaces the time of the last request by that of all requests, for a caller that has made several.

@@ -1026,6 +1026,27 @@ fn a_late_release_still_says_that_the_key_was_deleted() {
     assert_eq!(release.lost.map(|it| it.cause), Some(LostCause::KeyMissing));
 }
 
+/// Another client may get the lock as soon as a node has the release, and the answer may come much later.
+#[test]
+fn other_tasks_learn_of_a_release_before_it_is_sent() {
+    for finishes in [false, true] {
+        let world = Hosts::new(1, 0);
+        let client = world.builder().build().unwrap();
+        world.clone().run(async move {
+            let guard = client.lock("key").acquire().await.unwrap();
+            let lost = world.spawn(guard.lost());
+            world.freeze(0, Duration::from_secs(1));
+            let _release = if finishes {
+                world.spawn(guard.finish(INTERVAL))
+            } else {
+                world.spawn(guard.release())
+            };
+            let lost = within(&world, Duration::from_millis(1), lost).await;
+            assert_eq!(lost.map(|it| it.cause), Some(LostCause::Released));
+        });
+    }
+}
+
 /// The node answers in time, but the caller's task runs again only after the lease.
 #[test]
 fn a_caller_that_wakes_late_still_learns_that_the_key_was_deleted() {
