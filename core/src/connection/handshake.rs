@@ -154,7 +154,9 @@ impl Handshake {
             }
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
-                self.is_replica = field(reply, b"role").map(text) == Some(b"replica");
+                // a replica of a cluster is a good seed, and redirects all locks
+                self.is_replica = field(reply, b"role").map(text) == Some(b"replica")
+                    && field(reply, b"mode").map(text) != Some(b"cluster");
                 // some servers say `standalone` although they serve slots, so the client asks them
                 self.needs.cluster &= field(reply, b"mode").map(text) == Some(b"standalone");
                 self.settle(config, true, out);
@@ -174,8 +176,11 @@ impl Handshake {
                 self.identity.run_id = self.info.run_id;
             }
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
-            (HandshakeStep::RaiseScore, None) if self.is_replica => {
-                return HandshakeProgress::OtherServer(OtherServer::WritableReplica);
+            // it has not answered `READONLY`: it accepts writes, or has refused this one for another reason
+            (HandshakeStep::RaiseScore, error)
+                if self.is_replica && (error.is_none() || !self.needs.cluster) =>
+            {
+                return HandshakeProgress::OtherServer(OtherServer::Replica);
             }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
             (HandshakeStep::RaiseScore, Some(error)) if error.message().starts_with("NOPERM") => {

@@ -37,9 +37,9 @@ pub enum OtherServer {
         "no Redis or Valkey answers there: the server says {0:?}; give the port of Redis or Valkey"
     )]
     Unknown(Box<str>),
-    /// A replica with `replica-read-only no`. Its primary would not know its locks.
-    #[error("a replica that accepts writes answers there: locks need its primary")]
-    WritableReplica,
+    /// A replica that may accept writes (`replica-read-only no`). Its primary would not know its locks.
+    #[error("a replica answers there: locks need its primary")]
+    Replica,
 }
 
 impl OtherServer {

@@ -268,3 +268,21 @@ fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
     let took = began.elapsed();
     assert!(took < Duration::from_secs(4), "{took:?}");
 }
+
+/// The server checks the rights first, so the handshake's trial on the token counters shows nothing about a replica.
+#[test]
+fn a_replica_does_not_vote_for_a_user_without_the_counters() {
+    let _turn = turn::take();
+    let primary = Server::start(&Options::new());
+    for read_only in ["yes", "no"] {
+        let options = Options::new().with_line("user default on nopass ~key* &* +@all");
+        let replica = Server::start(&options.with_line(format!("replica-read-only {read_only}")));
+        replica.follow(&primary);
+        let urls = [replica.url()];
+        let ran = outcome(run_on(&urls, &["--fencing", "off", "-n", "key", "true"]));
+        assert_eq!(ran.code(), 69, "{}", ran.stderr);
+        let asked = status(&urls, &["--fencing", "off", "key"]);
+        assert_eq!(asked.code(), 69, "{}", asked.stdout);
+        assert!(asked.stdout.contains("a replica"), "{}", asked.stdout);
+    }
+}
