@@ -240,7 +240,10 @@ impl Context {
             until: self.now,
         };
         let ends = (self.keys_end(self.config.max_ttl), window);
-        self.start_release(PendingRelease::new(keys, owner, on, on.len(), ends));
+        let id = self.add_release(PendingRelease::new(keys, owner, on, on.len(), ends));
+        // with the text of the script: after `NOSCRIPT`, the caller's next command would overtake the release
+        self.send_release(id, self.nodes.connected, true);
+        self.settle_release(id);
     }
 
     /// Whether the open releases have reached half of the limit at which they stop new locks.

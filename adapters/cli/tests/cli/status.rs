@@ -286,3 +286,20 @@ fn a_replica_does_not_vote_for_a_user_without_the_counters() {
         assert!(asked.stdout.contains("a replica"), "{}", asked.stdout);
     }
 }
+
+/// The last look at the key must not overtake a release that is sent again after `NOSCRIPT`.
+#[test]
+fn unlock_works_on_a_server_that_does_not_know_the_script() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let job = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+    assert_eq!(job.code(), 0, "{}", job.stderr);
+    let mut server = Connection::to(&fleet[0]);
+    server.order(&["SCRIPT", "FLUSH"]);
+    server.order(&["ACL", "SETUSER", "default", "-script"]);
+    let proxy = Proxy::start(fleet[0].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(20)));
+    let urls = [format!("redis://{}", proxy.address())];
+    let unlocked = outcome(quorlock_on("unlock", &urls, &["key"]));
+    assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
+}
