@@ -75,6 +75,8 @@ pub(crate) fn status(
                     ));
                 }
             }
+            // a redirect may have led to a new node
+            nodes = client.nodes();
             note_refused_reads(&mut nodes, &status);
             if client.is_cluster() {
                 // shows only the primary that has the key
@@ -108,19 +110,29 @@ pub(crate) fn status(
     })
 }
 
-/// A node does not vote if it refuses all writes: it is full, can't save, or lacks replicas.
+/// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
 async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
-    const CODES: [&[u8]; 3] = [b"MISCONF", b"NOREPLICAS", b"OOM"];
+    /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
+    const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
+    const CODES: [&[u8]; 5] = [
+        b"CLUSTERDOWN The cluster is down",
+        b"MISCONF",
+        b"NOREPLICAS",
+        b"OOM",
+        b"READONLY",
+    ];
     let refusal = |reply: Value<'_>| {
         let line = reply.as_error()?;
         let is_refused = CODES.iter().any(|code| line.starts_with(code));
         is_refused.then(|| ServerError::new(line))
     };
-    let answers = observer.ask_all(async |mut node| node.call(&PROBE, refusal).await);
+    let mut probes = vec![PROBE.to_vec()];
+    probes.extend(observer.client.is_cluster().then(|| WITH_KEY.to_vec()));
+    let answers = observer.ask_all(async |mut node| node.call_all(&probes, refusal).await);
     for (name, answer) in answers.await {
-        if let Ok(Some(error)) = answer {
+        for error in answer.into_iter().flatten().flatten() {
             note_refusal(nodes, &name, error);
         }
     }

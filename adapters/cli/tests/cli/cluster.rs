@@ -1,10 +1,10 @@
 //! Locks on a Redis Cluster.
 
 use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::{Cluster, Options, PRIMARIES, home_of, slot_of};
+use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
 use quorlock_tests::turn;
 
-use crate::support::{outcome, quorlock_on};
+use crate::support::{outcome, quorlock_on, wait_until};
 
 #[test]
 fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
@@ -115,4 +115,43 @@ fn list_finds_a_key_whose_slot_is_moving() {
         let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
         assert!(list.stdout.contains("`job`: done"), "{}", list.stdout);
     });
+}
+
+/// The new primary has no slot yet, so the client learns of it only by `ASK`.
+#[test]
+fn status_follows_a_key_to_a_new_primary() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let new = Server::start_young(&Options::new().with_line("cluster-enabled yes"));
+    let slot = slot_of(&cluster[0], "job");
+    let old = &cluster[home_of(slot)];
+    let [mut from, mut to] = [old, &new].map(Connection::to);
+    to.order(&["CLUSTER", "MEET", "127.0.0.1", &old.port().to_string()]);
+    let [old_id, new_id] = [&mut from, &mut to].map(|it| {
+        let id = it.call(&["CLUSTER", "MYID"]);
+        id.value().as_str().unwrap().to_owned()
+    });
+    wait_until("the new node to join", || {
+        let has = |node: &mut Connection, command, text: &str| {
+            let answer = node.call(&["CLUSTER", command]);
+            answer.value().as_str().unwrap().contains(text)
+        };
+        (has(&mut from, "NODES", &new_id) && has(&mut to, "INFO", "cluster_state:ok")).then_some(())
+    });
+    let slot = slot.to_string();
+    to.order(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &old_id]);
+    from.order(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &new_id]);
+    let asked = outcome(quorlock_on("status", &[old.url()], &["--cluster", "job"]));
+    assert!(asked.stdout.contains("of 1 nodes vote"), "{}", asked.stdout);
+    assert!(asked.stdout.contains(&new.address().to_string()));
+}
+
+/// A node that lacks the primary of some slot refuses all keys, but still serves commands without one.
+#[test]
+fn status_notices_that_the_cluster_is_down() {
+    let _turn = turn::take();
+    let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
+    Connection::to(&node).order(&["CLUSTER", "ADDSLOTSRANGE", "1", "16383"]);
+    let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
+    assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
 }
