@@ -22,7 +22,6 @@ use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
 use crate::shared::{AllNames, ClientState, Handle};
-use crate::watched::{Wakers, wake};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
@@ -98,9 +97,7 @@ impl Guard {
     /// Wakes the tasks that wait in [`lost`](Self::lost), and returns the id of the lock. This must come before the release is
     /// sent: from then on, another client may hold the lock.
     fn end(&self) -> LockId {
-        let mut wakers = Wakers::new();
-        self.state.end(LostCause::Released, &mut wakers);
-        wake(&mut wakers);
+        self.state.end_and_wake(LostCause::Released);
         self.state.id()
     }
 
@@ -401,9 +398,7 @@ impl Future for LostFuture {
             if let Some(cause) = cause {
                 let valid_until = clock.deadline(until);
                 // once this future has reported the loss, a late renewal must not undo it
-                let mut wakers = Wakers::new();
-                this.state.end(cause, &mut wakers);
-                wake(&mut wakers);
+                this.state.end_and_wake(cause);
                 this.client.relay.wake_all();
                 return Poll::Ready(Lost { cause, valid_until });
             }

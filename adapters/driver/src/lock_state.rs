@@ -66,6 +66,11 @@ impl LockState {
     pub(crate) fn end(&self, cause: LostCause, wakers: &mut Wakers) {
         self.progress.update(wakers, |progress| progress.end(cause));
     }
+
+    /// Like [`end`](Self::end), but wakes the waiting tasks itself. The caller must not hold a mutex.
+    pub(crate) fn end_and_wake(&self, cause: LostCause) {
+        self.progress.change(|progress| progress.end(cause));
+    }
 }
 
 impl LockProgress {
