@@ -1,16 +1,15 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
-use core::future::poll_fn;
 use core::net::SocketAddr;
-use core::task::{Poll, ready};
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, Shared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_core::Endpoint;
 
@@ -67,26 +66,18 @@ const APART: Duration = Duration::from_millis(250);
 
 /// Connects to the address of a node that answers first. The caller sets the time limit.
 pub(crate) async fn connect(
-    runtime: &dyn Runtime,
+    runtime: &Arc<dyn Runtime>,
+    lookups: &Lookups,
     address: &Address,
-) -> io::Result<Box<dyn Stream>> {
-    connect_with(runtime, address, |host, port| runtime.resolve(host, port)).await
-}
-
-/// Like [`connect`], with a function that looks up the name of the host.
-pub(crate) async fn connect_with<'a, F: Future<Output = io::Result<Vec<SocketAddr>>>>(
-    runtime: &dyn Runtime,
-    address: &'a Address,
-    resolve: impl FnOnce(&'a str, u16) -> F,
 ) -> io::Result<Box<dyn Stream>> {
     let (host, port, tls) = match address {
         Address::Tcp { host, port, tls } => (host, *port, tls),
         Address::Unix(path) => return runtime.connect_unix(path).await,
     };
-    let addresses = resolve(host, port).await?;
-    let stream = race(runtime, addresses).await?;
+    let addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
+    let stream = race(&**runtime, addresses).await?;
     match tls {
-        Some(tls) => tls.secure(runtime, stream, host).await,
+        Some(tls) => tls.secure(&**runtime, stream, host).await,
         None => Ok(stream),
     }
 }
@@ -94,37 +85,39 @@ pub(crate) async fn connect_with<'a, F: Future<Output = io::Result<Vec<SocketAdd
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
-/// The open lookup of one name, and when it began. It outlives an attempt to connect, so that the next attempt gets its result. If
-/// the first name server is down, each lookup takes as long as a whole attempt may.
+/// The open lookups for a node and its sentinels. A lookup outlives an attempt to connect, so that the next attempt gets its
+/// result. If the first name server is down, each lookup takes as long as a whole attempt may.
 #[derive(Clone, Default)]
-pub(crate) struct Lookup(Arc<Mutex<Option<(Instant, Resolving)>>>);
+pub(crate) struct Lookups(Arc<Mutex<BTreeMap<(String, u16), Lookup>>>);
 
-type Resolving = BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+struct Lookup {
+    began: Instant,
+    result: Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>,
+}
 
-impl Lookup {
-    /// Waits for the open lookup, or starts one. Each result is used once.
-    pub(crate) async fn resolve(
+impl Lookups {
+    /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.
+    async fn resolve(
         &self,
         runtime: &Arc<dyn Runtime>,
-        host: &str,
-        port: u16,
+        name: (String, u16),
     ) -> io::Result<Vec<SocketAddr>> {
         let now = runtime.now();
-        locked(&self.0).take_if(|(began, _)| *began + LONGEST_LOOKUP < now);
-        let start = || {
-            let (runtime, host) = (Arc::clone(runtime), host.to_owned());
-            (
-                now,
-                async move { runtime.resolve(&host, port).await }.boxed(),
-            )
+        let start = |name: &(String, u16)| {
+            let (runtime, (host, port)) = (Arc::clone(runtime), name.clone());
+            let result = async move { runtime.resolve(&host, port).await.map_err(Arc::new) };
+            let result = result.boxed().shared();
+            Lookup { began: now, result }
         };
-        poll_fn(|cx| {
+        let result = {
             let mut open = locked(&self.0);
-            let addresses = ready!(open.get_or_insert_with(start).1.poll_unpin(cx));
-            *open = None;
-            Poll::Ready(addresses)
-        })
-        .await
+            open.retain(|_, lookup| now <= lookup.began + LONGEST_LOOKUP);
+            let lookup = open.entry(name.clone()).or_insert_with_key(start);
+            lookup.result.clone()
+        };
+        let result = result.await;
+        locked(&self.0).remove(&name);
+        result.map_err(|error| io::Error::new(error.kind(), error))
     }
 }
 

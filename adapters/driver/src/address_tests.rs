@@ -125,7 +125,9 @@ fn host(addresses: &[&str]) -> (Host, Address) {
 /// Connects to a host with these addresses. Returns the result, and when each address was tried.
 fn dial(addresses: &[&str]) -> (Option<Result<(), String>>, Tried) {
     let (host, address) = host(addresses);
-    let mut connecting = Box::pin(connect(&host, &address));
+    let (host, lookups) = (Arc::new(host), Lookups::default());
+    let runtime: Arc<dyn Runtime> = Arc::<Host>::clone(&host);
+    let mut connecting = Box::pin(connect(&runtime, &lookups, &address));
     let mut cx = Context::from_waker(Waker::noop());
     let polled = (0..100).find_map(|_| match connecting.as_mut().poll(&mut cx) {
         Poll::Ready(done) => Some(done.map(|_| ()).map_err(|error| error.to_string())),
@@ -198,7 +200,10 @@ fn a_sentinel_that_hangs_up_early_is_reported_like_one_that_hangs_up_later() {
             tls: None,
         });
         let (runtime, newest): (Arc<dyn Runtime>, _) = (Arc::new(host), NewestPrimary::default());
-        let found = sentinels.find(&runtime, &newest).now_or_never().unwrap();
+        let found = sentinels
+            .find(&runtime, &newest, &Lookups::default())
+            .now_or_never()
+            .unwrap();
         let error = found.err().unwrap().to_string();
         assert_eq!(error.contains("it hung up"), has_hung_up, "{error}");
     }

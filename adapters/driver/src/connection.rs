@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Conn, Credentials, Output};
 
-use crate::address::{Address, Lookup};
+use crate::address::{Address, Lookups};
 use crate::login::{Login, Provider};
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::sentinels::NewestPrimary;
@@ -50,7 +50,7 @@ pub(crate) struct Transport {
     pub(crate) conn: Option<Conn>,
     target: Target,
     newest: NewestPrimary,
-    lookup: Lookup,
+    lookups: Lookups,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -111,7 +111,7 @@ impl Transport {
             conn: None,
             target,
             newest: NewestPrimary::default(),
-            lookup: Lookup::default(),
+            lookups: Lookups::default(),
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -147,13 +147,13 @@ impl Transport {
         self.provider = provider.clone().map(|it| (it, Arc::clone(runtime)));
         let runtime = Arc::clone(runtime);
         let (target, newest) = (self.target.clone(), self.newest.clone());
-        let lookup = self.lookup.clone();
+        let lookups = self.lookups.clone();
         let connecting = async move {
             let login = match provider {
                 Some(provider) => Some(provider.login().await?),
                 None => None,
             };
-            let (stream, watch) = target.connect_watched(&runtime, &newest, &lookup).await?;
+            let (stream, watch) = target.connect_watched(&runtime, &newest, &lookups).await?;
             let moved =
                 watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
             Ok((stream, moved, login))

@@ -18,7 +18,7 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, connect};
+use crate::address::{Address, Lookups, connect};
 use crate::mutex::locked;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -156,6 +156,7 @@ impl Sentinels {
         self: &Arc<Self>,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
+        lookups: &Lookups,
     ) -> io::Result<PrimaryWatch> {
         if self.sentinels.is_empty() {
             return Err(io::Error::other("no sentinel is given"));
@@ -165,6 +166,7 @@ impl Sentinels {
                 sentinels: Arc::clone(self),
                 runtime: Arc::clone(runtime),
                 newest: newest.clone(),
+                lookups: lookups.clone(),
                 address: address.clone(),
                 connection: None,
                 must_pause: false,
@@ -287,6 +289,7 @@ struct SentinelListener {
     sentinels: Arc<Sentinels>,
     runtime: Arc<dyn Runtime>,
     newest: NewestPrimary,
+    lookups: Lookups,
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
@@ -325,7 +328,7 @@ impl SentinelListener {
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
-        let mut stream = match connect(&*self.runtime, &self.address).await {
+        let mut stream = match connect(&self.runtime, &self.lookups, &self.address).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return Err(self.explain(&sentinel, error));
             }

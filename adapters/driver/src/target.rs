@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 
-use crate::address::{Address, Lookup, connect, connect_with};
+use crate::address::{Address, Lookups, connect};
 use crate::runtime::{Runtime, Stream};
 use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
 use crate::tls::Tls;
@@ -53,7 +53,7 @@ impl Target {
     /// The node can't be reached, or no sentinel knows its address.
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
         let (stream, _) = self
-            .connect_watched(runtime, &NewestPrimary::default(), &Lookup::default())
+            .connect_watched(runtime, &NewestPrimary::default(), &Lookups::default())
             .await?;
         Ok(stream)
     }
@@ -64,18 +64,15 @@ impl Target {
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
-        lookup: &Lookup,
+        lookups: &Lookups,
     ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
         match self {
-            Self::Fixed(address) => {
-                let resolve = |host, port| lookup.resolve(runtime, host, port);
-                Ok((connect_with(&**runtime, address, resolve).await?, None))
-            }
+            Self::Fixed(address) => Ok((connect(runtime, lookups, address).await?, None)),
             Self::Watched(sentinels) => {
-                let mut watch = sentinels.find(runtime, newest).await?;
+                let mut watch = sentinels.find(runtime, newest, lookups).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
                 // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-                let connecting = connect(&**runtime, &primary);
+                let connecting = connect(runtime, lookups, &primary);
                 let connected = match select(pin!(connecting), pin!(watch.moved())).await {
                     Either::Left((connected, _)) => connected,
                     Either::Right((moved, _)) => return Err(moved),

@@ -233,3 +233,19 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
     let client = builder.timing(timing).nodes([server.url()]).unwrap();
     block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
 }
+
+/// The client waits 4 s for a sentinel, and needs two lookups to reach the primary.
+#[test]
+fn a_lookup_may_take_longer_than_the_wait_for_a_sentinel() {
+    let server = Server::start(&Options::new());
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", server.port());
+    let sentinel = Server::start_young(&Options::new().into_sentinel().with_line(monitor));
+    let names = SlowNames(
+        TokioRuntime::on_own_thread().unwrap(),
+        Duration::from_millis(5_100),
+    );
+    let builder = Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off);
+    let url = format!("redis+sentinel://{}/orders", sentinel.address());
+    let client = builder.nodes([url]).unwrap().build().unwrap();
+    block_on(client.ready(PATIENCE)).unwrap();
+}
