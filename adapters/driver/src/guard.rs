@@ -365,7 +365,7 @@ fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
 }
 
 /// The future of [`Guard::lost`]. It is ready when the lock is lost, or shortly before the validity ends, because timers may fire
-/// late. The margin is [`Timing::lost_notice`](quorlock_core::Timing), but at most an eighth of the lease.
+/// late. The margin is [`Timing::lost_notice`](quorlock_core::Timing), but at most an eighth of the validity.
 ///
 /// It has its own timer and reads the clock at each poll, so it is on time even if the client's task does not run. But with tokio,
 /// that timer needs the thread of the client's runtime: a [login](crate::Builder::logins) or a log subscriber must not block it.
@@ -391,7 +391,7 @@ impl Future for LostFuture {
         loop {
             let now = this.client.now();
             let (cause, until, notice) = this.state.read(|progress| {
-                let notice = this.client.lost_notice.min(progress.ttl.as_duration() / 8);
+                let notice = this.client.lost_notice.min(progress.longest_notice());
                 (progress.lost(now + notice), progress.valid_until, notice)
             });
             let clock = &this.client.clock;

@@ -1,5 +1,7 @@
 //! What the client knows about one lock: its validity, its renewals, and why it has ended.
 
+use core::time::Duration;
+
 use quorlock_core::event::ExtendFailed;
 use quorlock_core::{Event, Instant, Keys, LockId, NodeId, ServerError, Ttl};
 
@@ -22,6 +24,9 @@ pub(crate) struct LockProgress {
     pub(crate) valid_until: Instant,
     /// The length of the lease that was last requested.
     pub(crate) ttl: Ttl,
+    /// An eighth of the validity that was left after the last grant or renewal, in milliseconds. It is small, because each lock
+    /// has one.
+    longest_notice_ms: u16,
     /// Why the lock has ended, perhaps before it was granted.
     ended: Option<LostCause>,
     /// The number of renewals that succeeded.
@@ -47,6 +52,7 @@ impl LockState {
             id: LockId::from_bits(u64::MAX),
             valid_until: Instant::NEVER,
             ttl,
+            longest_notice_ms: 0,
             ended: None,
             extended: 0,
             failures: None,
@@ -75,11 +81,16 @@ impl LockState {
 
 impl LockProgress {
     /// Notes an event of this lock. `errors` are the replies of the servers that caused the event.
-    pub(crate) fn apply(&mut self, event: &Event, errors: Vec<(NodeId, ServerError)>) {
+    pub(crate) fn apply(
+        &mut self,
+        now: Instant,
+        event: &Event,
+        errors: Vec<(NodeId, ServerError)>,
+    ) {
         match event {
-            Event::Acquired(acquired) => self.valid_until = acquired.valid_until,
+            Event::Acquired(acquired) => self.set_validity(now, acquired.valid_until),
             Event::Extended(extended) => {
-                self.valid_until = extended.valid_until;
+                self.set_validity(now, extended.valid_until);
                 self.extended += 1;
                 if let Some(failures) = &mut self.failures {
                     failures.renewal = None;
@@ -100,6 +111,17 @@ impl LockProgress {
             }
             Event::AcquireFailed(_) | Event::Closed(_) | Event::Inspected(_) | Event::Node(_) => {}
         }
+    }
+
+    fn set_validity(&mut self, now: Instant, until: Instant) {
+        self.valid_until = until;
+        let eighth_ms = until.as_nanos().saturating_sub(now.as_nanos()) / 8_000_000;
+        self.longest_notice_ms = u16::try_from(eighth_ms).unwrap_or(u16::MAX);
+    }
+
+    /// The holder is told of a loss at most this long before the end of validity.
+    pub(crate) fn longest_notice(&self) -> Duration {
+        Duration::from_millis(self.longest_notice_ms.into())
     }
 
     /// Ends the lock. Only the first cause counts.

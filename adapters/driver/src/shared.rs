@@ -442,7 +442,9 @@ impl Shared {
         }?;
         let error = |node| Some((node, self.core.last_error(node)?.clone()));
         let errors = failed.iter().filter_map(error).collect();
-        state.progress.update(wakers, |it| it.apply(event, errors));
+        state
+            .progress
+            .update(wakers, |it| it.apply(now, event, errors));
         let outcome = match event {
             Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
             Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),

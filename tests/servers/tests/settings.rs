@@ -249,3 +249,19 @@ fn a_lookup_may_take_longer_than_the_wait_for_a_sentinel() {
     let client = builder.nodes([url]).unwrap().build().unwrap();
     block_on(client.ready(PATIENCE)).unwrap();
 }
+
+/// An eighth of the new lease is more than all of the old one.
+#[test]
+fn a_long_notice_does_not_cost_a_lock_that_gets_a_longer_lease() {
+    let server = Server::start(&Options::new());
+    let timing = Timing {
+        lost_notice: Duration::from_secs(10),
+        ..Timing::DEFAULT
+    };
+    let builder = builder().max_ttl(Ttl::from_millis(60_000)).timing(timing);
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let lock = client.lock("key").ttl(Duration::from_secs(5));
+    let guard = block_on(lock.acquire_within(PATIENCE)).unwrap();
+    block_on(guard.extend(Duration::from_mins(1))).unwrap();
+    assert!(guard.remaining() > Duration::from_secs(50));
+}
