@@ -105,7 +105,9 @@ impl Runtime for TokioRuntime {
 
     fn now(&self) -> Instant {
         // A test may have paused the clock of the caller's runtime, but not that of our own thread.
-        if self.thread.is_some() {
+        // And `enter` panics at the end of a thread, where a guard in a thread-local value is dropped.
+        let is_ending = || Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed());
+        if self.thread.is_some() || is_ending() {
             return Instant::now();
         }
         let _context = self.handle.enter();

@@ -1,6 +1,7 @@
 //! Clients work with settings and deployments that differ a little from the usual ones.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use core::cell::Cell;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::pin::Pin;
@@ -14,7 +15,8 @@ use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{
-    Builder, Credentials, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing, Ttl, Warning,
+    Builder, Credentials, Guard, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing, Ttl,
+    Warning,
 };
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
@@ -264,4 +266,24 @@ fn a_long_notice_does_not_cost_a_lock_that_gets_a_longer_lease() {
     let guard = block_on(lock.acquire_within(PATIENCE)).unwrap();
     block_on(guard.extend(Duration::from_mins(1))).unwrap();
     assert!(guard.remaining() > Duration::from_secs(50));
+}
+
+/// When a thread ends, tokio's own thread-local values may be destroyed before the guard.
+#[test]
+fn a_guard_may_live_in_a_thread_local_value() {
+    thread_local!(static HELD: Cell<Option<Guard>> = const { Cell::new(None) });
+    let server = Server::start(&Options::new());
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let runtime = TokioRuntime::with_handle(tokio.handle().clone());
+    let builder = Builder::new(|| Ok(Arc::new(runtime))).restart_check(RestartCheck::Off);
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let holder = client.clone();
+    let hold = move || {
+        // values are destroyed in the reverse order of their first use
+        HELD.take();
+        HELD.set(block_on(holder.lock("key").acquire_within(PATIENCE)).ok());
+    };
+    thread::spawn(hold).join().unwrap();
+    wait_until("the release", || keys(&server).is_empty());
+    assert_eq!(client.metrics().acquired, 1);
 }
