@@ -48,7 +48,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             let client = &observer.client;
             let quorum = if is_cluster { 1 } else { client.votes_needed() };
             if !client.knows_all_slots() {
-                unread.push("some hash slots of the cluster have no primary".to_owned());
+                unread.push("the primary of some hash slots is not known".to_owned());
             }
             if unread.len() >= quorum {
                 let unread = unread.join("; ");

@@ -138,8 +138,17 @@ impl Observer {
         };
         // if this takes too long, the command shows what the client knows
         let _ = timeout(args.wait.saturating_sub(patience), all_known).await;
-        let voting = client.nodes().into_iter().filter(|it| it.problem.is_none());
-        if began.elapsed() >= timing.connect_timeout && voting.count() < client.votes_needed() {
+        let nodes = client.nodes();
+        let voting = nodes.iter().filter(|it| it.problem.is_none());
+        let has_answered =
+            |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
+        if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
+            complain(
+                "some hash slots have no primary, or this user lacks the right +cluster|slots",
+            );
+        } else if began.elapsed() >= timing.connect_timeout
+            && voting.count() < client.votes_needed()
+        {
             complain("some nodes have not answered: if they are far away, give a longer --wait");
         }
         Ok(Self {

@@ -2,7 +2,7 @@
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
-use quorlock_tests::turn;
+use quorlock_tests::{ports, turn};
 
 use crate::support::{outcome, quorlock_on, wait_until};
 
@@ -48,6 +48,23 @@ fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
     let list = ask("list", &[]);
     assert_eq!(list.code(), 0, "{}", list.stderr);
     assert_eq!(list.stdout.lines().count(), PRIMARIES, "{}", list.stdout);
+}
+
+/// Locks work for such a user, because the client follows redirects.
+#[test]
+fn status_and_list_name_the_right_that_they_need() {
+    let options = Options::new()
+        .with_line("cluster-enabled yes")
+        .with_line(format!("cluster-port {}", ports::free()));
+    let server = Server::start(&options);
+    let mut connection = Connection::to(&server);
+    connection.order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    connection.order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
+    for subcommand in ["status", "list"] {
+        let ran = outcome(quorlock_on(subcommand, &[server.url()], &["--cluster"]));
+        assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
+        assert!(!ran.stderr.contains("not answered"), "{}", ran.stderr);
+    }
 }
 
 #[test]
