@@ -101,7 +101,7 @@ pub enum AcquireError {
         "{refusal}: the job may be done, and its mark may have expired before this host could check"
     )]
     MayBeDone {
-        /// The request. If some nodes had the mark, it names them and the nodes that were silent.
+        /// The request. It names the nodes that had the mark, and those that could not be used.
         refusal: Refusal,
     },
     /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing rights, or a key

@@ -246,12 +246,7 @@ impl Job {
             span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         };
         let mut tried = self.try_first(patience).await;
-        // if our lease has expired, another host may have taken over
-        let is_running = matches!(
-            tried,
-            Err(AcquireError::Contended { .. } | AcquireError::Expired { .. })
-        );
-        let mut doubt = self.running_at(began).filter(|_| is_running);
+        let mut doubt = self.first_doubt(&tried, began);
         let (mut limit, mut was_contended) = (patience, false);
         loop {
             let mut refused = match tried {
@@ -278,9 +273,14 @@ impl Job {
             let left = limit.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
                 // without marks, a doubt that has not expired only means that the other host is still running the job
-                if let Some(doubt) = doubt.filter(|_| !refused.is_final())
+                if let Some(mut doubt) = doubt.filter(|_| !refused.is_final())
                     && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
                 {
+                    if let AcquireError::Unreachable { refusal } = refused
+                        && doubt.problems.is_empty()
+                    {
+                        doubt.problems = refusal.problems;
+                    }
                     return Err(self.in_doubt(keys, doubt, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
@@ -310,6 +310,21 @@ impl Job {
             AcquireError::MayBeDone { refusal }
         } else {
             AcquireError::Unreachable { refusal }
+        }
+    }
+
+    /// The doubt after the first try, which `began` at this time.
+    fn first_doubt(&self, tried: &Result<Guard, AcquireError>, began: Instant) -> Option<Doubt> {
+        match tried {
+            // if our lease has expired, another host may have taken over
+            Err(AcquireError::Contended { .. } | AcquireError::Expired { .. }) => {
+                self.running_at(began)
+            }
+            // this host has seen nothing, and the other hosts have started the job at about the same time
+            Err(_) if self.is_scheduled && !self.done_for.is_zero() => {
+                Some(Doubt::new(began, self.done_for, Box::default()))
+            }
+            Ok(_) | Err(_) => None,
         }
     }
 

@@ -1080,6 +1080,36 @@ fn a_host_whose_first_lease_has_expired_may_have_missed_the_mark() {
     assert!(matches!(turn, Err(AcquireError::MayBeDone { .. })));
 }
 
+/// One host does the job. The other one starts at the same tick, and reaches no node for `outage`.
+fn after_an_outage(job: fn(Job) -> Job, outage: Duration) -> Result<JobTurn, AcquireError> {
+    let world = Hosts::new(1, 0);
+    let host = || job(world.builder().build().unwrap().job("job"));
+    let done = world.run(host().run(async { Ok::<_, Infallible>(()) }));
+    assert_eq!(done, Ok(JobRun::Done(())));
+    world.freeze(0, outage);
+    let second = host();
+    world.run(async move { second.acquire_within(INTERVAL).await })
+}
+
+#[test]
+fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
+    let every = |job: Job| job.every(INTERVAL);
+    let turn = after_an_outage(every, INTERVAL / 3);
+    assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
+    let turn = after_an_outage(every, INTERVAL * 3 / 5);
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
+    );
+    // if the outage does not end, the error names the node
+    let error = after_an_outage(every, INTERVAL * 2).unwrap_err();
+    assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
+    assert!(error.is_final(), "{error}");
+    // this kind of job may run as soon as its mark has ended
+    let turn = after_an_outage(|job| job.at_least(INTERVAL / 2), INTERVAL * 3 / 5);
+    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
@@ -1170,10 +1200,15 @@ fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
     });
 }
 
-/// What a host gets at the second tick, if the nodes were down for more than half of the interval after the first one.
+/// What a host gets at the second tick, if another host had the lock for more than half of the interval, and left no mark.
 fn after_a_late_run(schedule: fn(Job) -> Job) -> JobRun<(), Infallible> {
     let world = Hosts::new(3, 0);
-    (0..3).for_each(|node| world.refuse(node, INTERVAL * 3 / 5));
+    let other = world.builder().build().unwrap().lock("report");
+    let (held, clock) = (world.run(other.acquire()).unwrap(), world.clone());
+    let _release = world.spawn(async move {
+        clock.sleep(INTERVAL * 3 / 5).await;
+        held.release().await
+    });
     let job = schedule(world.builder().build().unwrap().job("report"));
     world.clone().run(async move {
         let late = job.clone().run(async { Ok::<_, Infallible>(()) }).await;
