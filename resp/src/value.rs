@@ -11,8 +11,8 @@ use crate::tape::{Tag, TapeEntry};
 /// The three nulls of the protocols (`_`, `$-1` and `*-1`) are all [`Value::Null`]. Texts are bytes, because servers return
 /// what clients have stored, which may not be UTF-8.
 ///
-/// Match on the value if its type matters. If you know what to expect, use the methods: they accept the forms of both RESP2
-/// and RESP3. `Debug` shows arrays and maps up to eight levels deep.
+/// Match on the value if its type matters. If you know what to expect, use the methods: each accepts a type of RESP3, and the form
+/// that this type has in RESP2. `Debug` shows arrays and maps up to eight levels deep.
 ///
 /// Two values are equal if their contents and attributes are. Doubles are compared by their bits, so `nan` equals `nan`.
 ///
@@ -148,11 +148,17 @@ impl<'a> Value<'a> {
     }
 
     /// The pairs of a map, or of an array of keys and values in turn, as in RESP2.
+    ///
+    /// `None` for an array that begins with another array. In RESP3, `ZRANGE .. WITHSCORES` returns such an array of pairs: read
+    /// it with [`as_items`](Self::as_items).
     #[must_use]
     pub fn as_pairs(&self) -> Option<Pairs<'a>> {
         match *self {
             Self::Map(pairs) => Some(pairs),
-            Self::Array(items) if items.len() % 2 == 0 => Some(Pairs(items)),
+            Self::Array(items) if items.len() % 2 == 0 => {
+                let is_nested = matches!({ items }.next(), Some(Self::Array(_)));
+                (!is_nested).then_some(Pairs(items))
+            }
             _ => None,
         }
     }

@@ -205,6 +205,9 @@ fn both_protocols_have_the_same_accessors() {
         assert_eq!(fields.get("b"), None);
     }
     assert_eq!(frame("*1\r\n:7\r\n").value().as_pairs(), None);
+    // `ZRANGE .. WITHSCORES` in RESP3: the first member with its score is no key
+    let scores = frame("*2\r\n*2\r\n+a\r\n,1\r\n*2\r\n+b\r\n,2\r\n");
+    assert_eq!(scores.value().as_pairs(), None);
     for stream in [
         "*2\r\n:1\r\n:2\r\n",
         "~2\r\n:1\r\n:2\r\n",
