@@ -6,6 +6,7 @@
 
 use core::error::Error;
 use std::env;
+use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -13,13 +14,13 @@ use bytes::BytesMut;
 use quorlock_resp::{DecodeLimits, Decoder, encode};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    let [address, command @ ..] = arguments.as_slice() else {
+    let arguments: Vec<OsString> = env::args_os().skip(1).collect();
+    let Some((address, command)) = arguments.split_first().filter(|(_, it)| !it.is_empty()) else {
         return Err("usage: client ADDRESS COMMAND [ARGUMENT ..]".into());
     };
-    let mut server = TcpStream::connect(address)?;
+    let mut server = TcpStream::connect(&*address.to_string_lossy())?;
 
-    let words: Vec<&[u8]> = command.iter().map(String::as_bytes).collect();
+    let words: Vec<&[u8]> = command.iter().map(|it| it.as_encoded_bytes()).collect();
     let mut output = BytesMut::new();
     encode::command(&mut output, &words);
     server.write_all(&output)?;

@@ -7,7 +7,7 @@
 
 use core::error::Error;
 use std::env;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
@@ -24,11 +24,22 @@ fn main() -> Outcome {
     let listener = TcpListener::bind(listen)?;
     println!("listening on {}", listener.local_addr()?);
     for client in listener.incoming() {
-        let (client, server) = (client?, TcpStream::connect(server)?);
-        let (to_client, to_server) = (client.try_clone()?, server.try_clone()?);
-        thread::spawn(move || ended("client", &to_server, commands(&client, &to_server)));
-        thread::spawn(move || ended("server", &to_client, replies(&server, &to_client)));
+        if let Err(error) = client.and_then(|client| serve(client, server)) {
+            println!("a client can't be served: {error}");
+        }
     }
+    Ok(())
+}
+
+/// Connects to the server, and starts a thread for each direction.
+fn serve(client: TcpStream, server: &str) -> io::Result<()> {
+    let server = TcpStream::connect(server)?;
+    // otherwise the second command of a pipeline would wait 40 ms
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let (to_client, to_server) = (client.try_clone()?, server.try_clone()?);
+    thread::spawn(move || ended("client", &to_server, commands(&client, &to_server)));
+    thread::spawn(move || ended("server", &to_client, replies(&server, &to_client)));
     Ok(())
 }
 
@@ -64,7 +75,7 @@ fn replies(server: &TcpStream, mut client: &TcpStream) -> Outcome {
 }
 
 /// Appends new data. Returns false at the end of the connection.
-fn read(mut from: &TcpStream, input: &mut BytesMut) -> std::io::Result<bool> {
+fn read(mut from: &TcpStream, input: &mut BytesMut) -> io::Result<bool> {
     let mut piece = [0; 16 << 10];
     let len = from.read(&mut piece)?;
     input.extend_from_slice(piece.get(..len).unwrap_or_default());

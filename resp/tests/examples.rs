@@ -114,3 +114,33 @@ fn a_client_speaks_to_a_server_through_a_proxy() {
         assert_eq!(said.next().unwrap(), format!("< {reply}"));
     }
 }
+
+#[test]
+fn the_proxy_outlives_its_server() {
+    let gone = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let mut proxy = Command::new(example("proxy"));
+    let proxy = proxy
+        .args(["127.0.0.1:0", &gone.to_string()])
+        .stdout(Stdio::piped());
+    let mut proxy = Running(proxy.spawn().unwrap());
+    let mut shown = BufReader::new(proxy.0.stdout.take().unwrap()).lines();
+    let first = shown.next().unwrap().unwrap();
+    for _ in 0..2 {
+        let _client = TcpStream::connect(first.strip_prefix("listening on ").unwrap()).unwrap();
+        assert!(shown.next().unwrap().unwrap().contains("can't be served"));
+    }
+}
+
+/// A server does not answer an empty command.
+#[test]
+fn the_client_needs_a_command() {
+    let output = Command::new(example("client")).arg("127.0.0.1:1").output();
+    assert!(
+        String::from_utf8(output.unwrap().stderr)
+            .unwrap()
+            .contains("usage")
+    );
+}
