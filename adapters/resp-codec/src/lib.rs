@@ -12,7 +12,8 @@ use tokio_util::codec;
 /// The client's side of a connection: writes commands and reads replies.
 ///
 /// A command is anything that iterates over texts, such as `["GET", "key"]`. The replies are in the order of the commands,
-/// except for [pushes](Frame::is_push), which answer none.
+/// except for [pushes](Frame::is_push), which answer none. Subscriptions break this rule. In RESP3, a push is the only answer to
+/// `SUBSCRIBE`. In RESP2, messages are plain arrays, so a subscriber needs a connection of its own.
 #[derive(Debug, Default)]
 pub struct ClientCodec {
     decoder: Decoder,
