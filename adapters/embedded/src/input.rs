@@ -62,7 +62,8 @@ impl Node {
         // messages from other connections come before the next reply
         output.put(&mut session.pushed);
         while !session.closing {
-            if output.len() >= limits.output {
+            // even with a limit of 0, each call answers one request
+            if output.len() >= limits.output.max(1) {
                 return Progress::Full;
             }
             if let Some(wait) = session.waiting {

@@ -67,14 +67,14 @@ pub enum Mistake {
 const LEASE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_millis(2_500);
 const SHORT: Duration = Duration::from_millis(50);
-/// How long a node stays frozen at most.
+/// How long a node stays frozen at most, after the loop has started.
 const FROZEN: Duration = Duration::from_secs(4);
 /// How long a release may take on a busy machine.
 const SLACK: Duration = Duration::from_millis(500);
 
 /// Runs a loop with nodes that behave badly, and checks on the nodes what it does. The loop must draw a random client id,
 /// renew in time, connect again after a connection was closed, not wait for one frozen node of three, and release at once.
-/// This takes about 6 seconds.
+/// This takes about 8 seconds.
 ///
 /// `run` must carry out a [`Trial`] from beginning to end. It may do so in another process.
 ///
@@ -93,21 +93,24 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
         return Err(Mistake::SameClientId);
     }
     let freeze_last = |servers: &[Server]| servers.iter().skip(2).for_each(Server::freeze);
-    let servers = &start(3)?;
-    let (seen, _) = with_thaw(servers, |_until_the_end| {
-        try_once(&mut run, servers, SHORT, freeze_last)
-    });
-    seen?.check(SHORT, Mistake::NotRenewed)?;
+    // the loop may be a process that starts slowly
+    let frozen = FROZEN + first.startup.max(second.startup);
     let servers = &start(3)?;
     freeze_last(servers);
-    let (seen, is_late) = with_thaw(servers, |thaw| {
+    let (seen, is_late) = with_thaw(servers, frozen, |thaw| {
         try_once(&mut run, servers, SHORT, |_| drop(thaw))
     });
     if is_late {
         return Err(Mistake::WaitsForOneNode);
     }
-    seen?;
+    seen?.check(SHORT, Mistake::NotRenewed)?;
     try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
+    // The loop renews in time, as we know now. If it does not with a frozen node, it waits for that node.
+    let servers = &start(3)?;
+    let (seen, _) = with_thaw(servers, frozen, |_until_the_end| {
+        try_once(&mut run, servers, LONG, freeze_last)
+    });
+    seen?.check(LONG, |_| Mistake::WaitsForOneNode)?;
     let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
         thread::sleep(SHORT);
         servers.iter().for_each(Server::cut_next_reply);
@@ -118,6 +121,8 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
 /// What the first node has seen of a lock.
 struct Seen {
     owner: Bytes,
+    /// The time from the start of the loop until the node had the lock.
+    startup: Duration,
     held: Duration,
 }
 
@@ -134,13 +139,17 @@ impl Seen {
     }
 }
 
-/// Thaws the servers when `work` drops its sender, or after [`FROZEN`], so that a wrong loop ends too. Also returns whether it
+/// Thaws the servers when `work` drops its sender, or after `longest`, so that a wrong loop ends too. Also returns whether it
 /// took that long.
-fn with_thaw<T>(servers: &[Server], work: impl FnOnce(mpsc::Sender<()>) -> T) -> (T, bool) {
+fn with_thaw<T>(
+    servers: &[Server],
+    longest: Duration,
+    work: impl FnOnce(mpsc::Sender<()>) -> T,
+) -> (T, bool) {
     thread::scope(|scope| {
         let (sender, dropped) = mpsc::channel();
         let is_late = scope.spawn(move || {
-            let is_late = dropped.recv_timeout(FROZEN) == Err(RecvTimeoutError::Timeout);
+            let is_late = dropped.recv_timeout(longest) == Err(RecvTimeoutError::Timeout);
             servers.iter().for_each(Server::thaw);
             is_late
         });
@@ -201,6 +210,7 @@ fn watch(
     const PAUSE: Duration = Duration::from_micros(200);
     let key = Bytes::copy_from_slice(key.as_bytes());
     let owner = || servers.first()?.look(&key)?.value;
+    let began = Instant::now();
     let found = loop {
         match owner() {
             Some(owner) => break owner,
@@ -220,6 +230,7 @@ fn watch(
     }
     Some(Seen {
         owner: found,
+        startup: since.duration_since(began),
         held: since.elapsed(),
     })
 }

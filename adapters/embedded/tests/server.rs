@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::{ACQUIRE, RELEASE};
-use quorlock_embedded::{Server, ServerConfig, ServerLimits};
+use quorlock_embedded::{Mistake, Server, ServerConfig, ServerLimits, Trial};
 use quorlock_resp::{Decoder, Frame, Value, encode};
 
 struct Client {
@@ -283,44 +283,83 @@ fn a_loop_that_panics_does_not_hang() {
     quorlock_embedded::try_loop(|_| panic!("a fault of the loop")).ok();
 }
 
-/// This loop blocks on each node before it takes the lock.
-#[test]
-fn a_loop_that_waits_for_all_nodes_is_noticed() {
+/// Tries a loop that calls `at` in each phase of a trial. It uses only the first node itself.
+fn try_with(at: impl Fn(&str, &Trial)) -> Result<(), Mistake> {
     let mut runs = 0;
-    let tried = quorlock_embedded::try_loop(|trial| {
+    quorlock_embedded::try_loop(|trial| {
         runs += 1;
-        for node in &trial.nodes {
-            Client::connect(*node).call(&[b"PING"]);
+        let (key, owner) = (trial.key.as_bytes(), format!("{runs}-1"));
+        let send = |command: &[&[u8]]| {
+            let (mut first, mut bytes) = (
+                Client::connect(*trial.nodes.first().unwrap()),
+                BytesMut::new(),
+            );
+            encode::command(&mut bytes, command);
+            first.stream.write_all(&bytes).unwrap();
+            // the trial may cut the reply
+            first.stream.read_exact(&mut [0]).unwrap();
+        };
+        let lease = trial.lease.as_millis().to_string();
+        let set: [&[u8]; 5] = [b"SET", key, owner.as_bytes(), b"PX", lease.as_bytes()];
+        at("acquire", trial);
+        send(&set);
+        let until = Instant::now() + trial.hold + Duration::from_millis(100);
+        while Instant::now() < until {
+            thread::sleep(Duration::from_millis(100));
+            send(&set);
+            at("renew", trial);
         }
-        let mut first = Client::connect(*trial.nodes.first().unwrap());
-        first.call(&[b"SET", trial.key.as_bytes(), format!("{runs}-1").as_bytes()]);
-        thread::sleep(trial.hold * 4);
-        first.call(&[b"DEL", trial.key.as_bytes()]);
+        at("release", trial);
+        send(&[b"DEL", key]);
         Ok(())
-    });
-    assert!(
-        matches!(tried, Err(quorlock_embedded::Mistake::WaitsForOneNode)),
-        "{tried:?}"
-    );
+    })
 }
 
-/// This loop blocks on each node after it has taken the lock. It never releases the key of its last run.
+/// The mistake of a loop that blocks on each node in this phase.
+fn blocking_in(phase: &str) -> Mistake {
+    let block = |now: &str, trial: &Trial| {
+        for node in trial.nodes.iter().filter(|_| now == phase) {
+            Client::connect(*node).call(&[b"PING"]);
+        }
+    };
+    try_with(block).unwrap_err()
+}
+
 #[test]
-fn a_loop_that_waits_for_all_releases_does_not_hang() {
-    let mut runs = 0;
-    let tried = quorlock_embedded::try_loop(|trial| {
-        runs += 1;
-        let mut first = Client::connect(*trial.nodes.first().unwrap());
-        first.call(&[b"SET", trial.key.as_bytes(), format!("{runs}-1").as_bytes()]);
-        thread::sleep(trial.hold * 4);
-        match trial.nodes.get(2) {
-            Some(frozen) => Client::connect(*frozen).call(&[b"PING"]),
-            None => first.call(&[b"DEL", trial.key.as_bytes()]),
-        };
-        Ok(())
+fn a_loop_that_waits_for_all_grants_is_noticed() {
+    let mistake = blocking_in("acquire");
+    assert!(matches!(mistake, Mistake::WaitsForOneNode), "{mistake}");
+}
+
+#[test]
+fn a_loop_that_waits_for_all_renewals_is_noticed() {
+    let mistake = blocking_in("renew");
+    assert!(matches!(mistake, Mistake::WaitsForOneNode), "{mistake}");
+}
+
+#[test]
+fn a_loop_that_waits_for_a_frozen_node_before_its_release_is_noticed() {
+    let mistake = blocking_in("release");
+    assert!(matches!(mistake, Mistake::LateRelease(_)), "{mistake}");
+}
+
+/// A loop may be another process, which takes its time to start.
+#[test]
+fn a_slow_start_is_no_mistake() {
+    let start = |phase: &str, trial: &Trial| {
+        if phase == "acquire" && trial.hold < trial.lease {
+            thread::sleep(Duration::from_millis(4_100));
+        }
+    };
+    try_with(start).unwrap();
+}
+
+#[test]
+fn an_output_limit_of_zero_does_not_hang() {
+    let server = start(ServerLimits {
+        output: 0,
+        ..ServerLimits::DEFAULT
     });
-    assert!(
-        matches!(tried, Err(quorlock_embedded::Mistake::LateRelease(_))),
-        "{tried:?}"
-    );
+    let reply = Client::connect(server.address()).call(&[b"PING"]);
+    assert_eq!(reply.value().as_str(), Some("PONG"));
 }
