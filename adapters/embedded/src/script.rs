@@ -400,7 +400,11 @@ fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
 fn release(run: &mut Run<'_, '_>) -> CommandResult {
     let (locks, mut codes) = (run.keys, Vec::new());
     for (place, lock) in locks.iter().enumerate() {
-        let holder = run.get(lock).unwrap_or(None);
+        // `MGET` takes a key of another type for a missing one
+        let holder = match run.get(lock) {
+            Err(failure) if failure == Failure::WRONG_TYPE => None,
+            holder => holder?,
+        };
         codes.push(compare(holder.as_ref(), run.text(place + 1)?));
     }
     let released = |place: &usize| codes.get(*place) == Some(&1);

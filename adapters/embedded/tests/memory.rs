@@ -154,6 +154,25 @@ fn a_forbidden_command_is_refused_also_in_a_script() {
     assert!(acquire(&mut connection, b"me").starts_with(b"-NOPERM"));
 }
 
+/// An answer of 0 would say that the key is gone.
+#[test]
+fn a_release_that_may_not_read_its_key_fails() {
+    let config = ServerConfig {
+        forbidden: vec!["get".to_owned()],
+        ..ServerConfig::default()
+    };
+    let mut connection = MemoryNode::new(config, NOW).connect().unwrap();
+    let release: [&[u8]; 6] = [
+        b"EVAL",
+        RELEASE.text.as_bytes(),
+        b"1",
+        b"k",
+        b"me",
+        b"channel",
+    ];
+    assert!(reply(&mut connection, &release).starts_with(b"-NOPERM"));
+}
+
 #[test]
 fn input_waits_when_the_output_is_full() {
     let limits = ServerLimits {
