@@ -26,7 +26,7 @@ pub struct ServerConfig {
     /// The number of replicas for `WAIT`. The node copies nothing to them. They count as up to date, unless the caller [lets
     /// them lag](crate::Node::let_replicas_lag).
     pub replicas: u8,
-    /// The run id in `INFO`.
+    /// The run id in `INFO`. Each node needs its own, so replace it in a clone: clients take nodes with the same id for one server.
     pub run_id: Incarnation,
 }
 

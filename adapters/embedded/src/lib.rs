@@ -33,6 +33,8 @@
 //! * A node of a cluster learns the owners of the slots from its caller, by [`set_cluster`](Node::set_cluster).
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
 //! * A script may get `OOM` after its first write. So on a full node, a failed acquire may leave some of its keys.
+//! * There is no `WAITAOF`, so a client can't use [`Replication::fsync`](quorlock_core::Replication::fsync).
+//! * A [`Server`] reads no requests while the socket of its client is full. So a client that sends megabytes must read meanwhile.
 //! * The default [`ServerLimits`] are lower than those of a server.
 
 mod call;

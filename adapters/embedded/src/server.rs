@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use bytes::{Bytes, BytesMut};
@@ -48,6 +48,8 @@ struct ServerState {
     stopping: bool,
     /// The node answers nothing at the moment.
     frozen: bool,
+    /// Wakes the connections when the node thaws or stops.
+    thawed: Arc<Condvar>,
     /// The next reply will end in the middle.
     cuts: bool,
 }
@@ -55,8 +57,6 @@ struct ServerState {
 const CHUNK: usize = 16 * 1024;
 /// The pause before accepting is tried again, usually because file descriptors are missing.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How often a connection of a frozen node checks whether it may go on.
-const FROST: Duration = Duration::from_millis(1);
 /// How many times to wake the thread that accepts connections.
 const WAKE_TRIES: u32 = 50;
 
@@ -79,6 +79,7 @@ impl Server {
             outboxes: BTreeMap::new(),
             stopping: false,
             frozen: false,
+            thawed: Arc::default(),
             cuts: false,
         }));
         let acceptor = thread::Builder::new()
@@ -107,14 +108,16 @@ impl Server {
     }
 
     /// Stops answering until [`thaw`](Self::thaw), like a server process that is stopped. Connections stay open, and new
-    /// ones are accepted.
+    /// ones are accepted. Until then, a connection with a request keeps its thread, even if the client closes it.
     pub fn freeze(&self) {
         lock(&self.shared).frozen = true;
     }
 
     /// Answers again, including the requests that have arrived meanwhile.
     pub fn thaw(&self) {
-        lock(&self.shared).frozen = false;
+        let mut shared = lock(&self.shared);
+        shared.frozen = false;
+        shared.thawed.notify_all();
     }
 
     /// Closes a connection in the middle of the next reply.
@@ -133,6 +136,7 @@ impl Drop for Server {
         {
             let mut shared = lock(&self.shared);
             shared.stopping = true;
+            shared.thawed.notify_all();
             for outbox in core::mem::take(&mut shared.outboxes).into_values() {
                 outbox.end();
             }
@@ -226,10 +230,9 @@ fn serve(
         loop {
             let (progress, open) = {
                 let mut shared = lock(shared);
-                if shared.frozen && !shared.stopping {
-                    drop(shared);
-                    thread::sleep(FROST);
-                    continue;
+                while shared.frozen && !shared.stopping {
+                    let thawed = Arc::clone(&shared.thawed);
+                    shared = thawed.wait(shared).unwrap_or_else(PoisonError::into_inner);
                 }
                 let now = ServerTime::system();
                 let cuts = shared.cuts;
