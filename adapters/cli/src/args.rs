@@ -369,7 +369,7 @@ pub(crate) struct RunArgs {
     /// Start N lock nodes inside this process, to try things out.
     ///
     /// Other processes do not see the lock.
-    #[arg(long, value_name = "N", conflicts_with_all = ["cluster", "nodes", "shards"],
+    #[arg(long, value_name = "N", conflicts_with_all = ["cluster", "nodes", "replica_fsync", "shards"],
         value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) embedded: Option<u8>,
 
@@ -507,7 +507,7 @@ pub(crate) struct ReplicaArgs {
     /// takes over after a failover, the lock is kept.
     #[arg(long, value_name = "R", env = "QUORLOCK_REPLICAS",
         value_parser = clap::value_parser!(u8).range(1..))]
-    replicas: Option<u8>,
+    pub(crate) replicas: Option<u8>,
 
     /// How long a node waits for its replicas, each time.
     #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = duration,

@@ -141,12 +141,18 @@ impl GroupKeys {
     }
 }
 
-/// Starts `count` nodes on free loopback ports. They stop when they are dropped.
+/// Starts `count` nodes on free loopback ports. Each claims to have `replicas`. They stop when they are dropped.
 ///
 /// # Errors
 /// The system has no thread or port left.
-pub(crate) fn embedded(count: u8) -> Result<(NodeGroup, Vec<Server>), Failed> {
-    let start = |_| Server::start(ServerConfig::default(), "127.0.0.1:0");
+pub(crate) fn embedded(count: u8, replicas: u8) -> Result<(NodeGroup, Vec<Server>), Failed> {
+    let start = |_| {
+        let config = ServerConfig {
+            replicas,
+            ..ServerConfig::default()
+        };
+        Server::start(config, "127.0.0.1:0")
+    };
     let servers: Vec<Server> = (0..count)
         .map(start)
         .collect::<Result<_, _>>()

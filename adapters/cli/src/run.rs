@@ -82,7 +82,8 @@ fn start(
     // dropping the embedded servers would stop them
     let (groups, _servers) = match args.embedded {
         Some(count) => {
-            let (group, servers) = nodes::embedded(count)?;
+            let (group, servers) =
+                nodes::embedded(count, args.votes.replicas.replicas.unwrap_or(0))?;
             let keys = locked.iter().cloned().collect();
             (vec![GroupKeys { group, keys }], servers)
         }

@@ -183,6 +183,15 @@ fn a_ticket_is_taken_up_once() {
 
 /// The same forms as with `flock`: no `--` before the command, `-n` and `-w SECONDS`.
 #[test]
+fn embedded_nodes_have_the_replicas_that_the_command_wants() {
+    let ran = outcome(run_on(
+        &[],
+        &["--embedded=3", "--replicas=2", "-w5", "key", "true"],
+    ));
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+}
+
+#[test]
 fn the_command_line_of_flock_works() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
