@@ -360,17 +360,20 @@ pub struct NodeChange {
     pub node: NodeId,
     /// Why it does not vote, or `None` if it votes now.
     pub problem: Option<Problem>,
-    /// The protection that it lacks, if any.
+    /// Its risky setting, if any.
     pub warning: Option<Warning>,
 }
 
-/// A protection that a voting node lacks.
+/// A risky setting of a node that votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Warning {
     /// This user can't end its earlier connections, which needs `INFO` and `CLIENT KILL`. If a broken connection leaves an acquire
     /// behind, only the deadline of that acquire stops it, by the clock of the server.
     CannotKill,
+    /// The node belongs to a Redis Cluster, but the client has it in [`Config::nodes`](crate::Config::nodes). So it can lock only
+    /// the keys of this node.
+    InCluster,
 }
 
 impl fmt::Display for Warning {
@@ -379,6 +382,10 @@ impl fmt::Display for Warning {
             Self::CannotKill => {
                 "INFO or CLIENT KILL is not allowed: a command from a broken connection may still run, up to \
                  its deadline"
+            }
+            Self::InCluster => {
+                "it belongs to a Redis Cluster, and may have only some of the keys: add --cluster, or set `cluster` \
+                 instead of `nodes`"
             }
         })
     }

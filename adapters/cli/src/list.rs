@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorlock_resp::{Items, Value};
-use quorlock_tokio::{Holder, Owner};
+use quorlock_tokio::{Holder, Owner, Warning};
 
 use crate::args::ListArgs;
 use crate::client::block_on;
@@ -47,6 +47,11 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = if is_cluster { 1 } else { client.votes_needed() };
+            for node in client.nodes() {
+                if let Some(warning @ Warning::InCluster) = node.warning {
+                    complain(format_args!("{}: {warning}", node.name));
+                }
+            }
             if !client.knows_all_slots() {
                 unread.push("the primary of some hash slots is not known".to_owned());
             }

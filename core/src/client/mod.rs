@@ -189,7 +189,7 @@ impl CoreClient {
     /// Which protection a connected node lacks, if any.
     #[must_use]
     pub fn warning(&self, node: NodeId) -> Option<Warning> {
-        self.locks.cx.nodes.warning(node)
+        self.locks.cx.nodes.warning(&self.config, node)
     }
 
     /// The error of the server, if the node answered its last renewal or release with one.

@@ -56,7 +56,7 @@ impl Locks {
             }
             self.queues
                 .start_pushes(&mut self.table, &mut self.cx, node);
-            warning = self.cx.nodes.warning(node);
+            warning = self.cx.nodes.warning(&self.cx.config, node);
         }
         let is_connected = self.cx.nodes.connected.contains(node);
         if !is_connected {

@@ -310,9 +310,12 @@ impl Nodes {
         }
     }
 
-    /// The protection that a connected node lacks, if any.
-    pub(crate) fn warning(&self, node: NodeId) -> Option<Warning> {
+    /// The risky setting of a connected node, if any.
+    pub(crate) fn warning(&self, config: &Config, node: NodeId) -> Option<Warning> {
         let info = self.info(node)?;
+        if info.in_cluster && config.cluster.is_none() {
+            return Some(Warning::InCluster);
+        }
         (!info.can_kill).then_some(Warning::CannotKill)
     }
 

@@ -48,6 +48,12 @@ fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
     let list = ask("list", &[]);
     assert_eq!(list.code(), 0, "{}", list.stderr);
     assert_eq!(list.stdout.lines().count(), PRIMARIES, "{}", list.stdout);
+
+    // without --cluster, a primary shows only its own keys
+    let ask = |subcommand| outcome(quorlock_on(subcommand, &[cluster[0].url()], &[]));
+    let (list, status) = (ask("list"), ask("status"));
+    assert!(list.stderr.contains("add --cluster"), "{}", list.stderr);
+    assert!(status.stdout.contains("add --cluster"), "{}", status.stdout);
 }
 
 /// Locks work for such a user, because the client follows redirects.
