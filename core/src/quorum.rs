@@ -2,6 +2,8 @@
 //!
 //! A vote is pending, won or lost, as in raft-rs.
 
+use core::fmt;
+
 use crate::nodes::id::{MAX_NODES, NodeSet};
 
 /// How many nodes must grant a lock.
@@ -39,6 +41,16 @@ impl Quorum {
             Self::Majority => Some(majority),
             Self::Votes(votes) if votes >= majority && votes <= nodes => Some(votes),
             Self::Votes(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Quorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => f.write_str("all"),
+            Self::Majority => f.write_str("majority"),
+            Self::Votes(votes) => votes.fmt(f),
         }
     }
 }

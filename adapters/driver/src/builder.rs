@@ -359,7 +359,7 @@ mod tests {
             (
                 &["redis://a", "redis://b"],
                 Quorum::Votes(1),
-                "Votes(1) is not a quorum of 2 nodes",
+                "1 is not a quorum of 2 nodes",
             ),
             (&["redis://a"], Quorum::All, "no async runtime: none here"),
         ];
