@@ -112,6 +112,9 @@ pub(crate) struct LostLine {
     /// was not started.
     #[serde(skip_serializing_if = "Option::is_none")]
     ended_before_ms: Option<f64>,
+    /// The nodes did not have our key any more. So it was not enough to end the command before the end of validity.
+    #[serde(skip)]
+    was_taken: bool,
 }
 
 /// The command has ended, but some processes that it started are still running.
@@ -264,6 +267,7 @@ impl LostLine {
                 }
             },
             ended_before_ms,
+            was_taken: matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken)),
         }
     }
 }
@@ -540,6 +544,9 @@ impl Display for LostLine {
         let Some(ms) = self.ended_before_ms else {
             return f.write_str("the command was not started");
         };
+        if self.was_taken {
+            return f.write_str("another client may have held the lock while the command ran");
+        }
         let side = if ms.is_sign_negative() {
             "AFTER"
         } else {
@@ -650,7 +657,22 @@ mod tests {
             keys: keys(&["k"]),
             cause: "it expired",
             ended_before_ms: Some(ended_before_ms),
+            was_taken: false,
         })
+    }
+
+    #[test]
+    fn a_lock_that_was_taken_away_is_not_reported_as_safe() {
+        let now = Instant::now();
+        let until = now + Duration::from_secs(1);
+        for cause in [LostCause::KeyMissing, LostCause::Overtaken] {
+            let line =
+                LostLine::new(keys(&["k"]).0, Some(cause), false, Some(now), until).to_string();
+            assert!(
+                line.ends_with("held the lock while the command ran"),
+                "{line}"
+            );
+        }
     }
 
     #[test]
