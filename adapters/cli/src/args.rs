@@ -156,8 +156,8 @@ pub(crate) enum Action {
     /// another user: write `sudo quorlock run ..`, not `quorlock run .. -- sudo CMD`.
     ///
     /// Exit status: that of CMD, or 128 + N if signal N ended it; 64 bad arguments; 69 too few nodes could be used, or the job may
-    /// be done; 74 the lock was lost before CMD ended; 75 the lock was not free within --wait (see --conflict-exit-code); 126 CMD
-    /// can't be run; 127 CMD does not exist.
+    /// be done; 71 the system lacks something; 74 the lock was lost before CMD ended, or too few nodes know that the job is done;
+    /// 75 the lock was not free within --wait (see --conflict-exit-code); 126 CMD can't be run; 127 CMD does not exist.
     #[command(after_help = "Examples:
   quorlock run nightly ./report.sh              wait for the lock, then run the script
   quorlock run -n nightly ./report.sh           only if the lock is free
@@ -301,7 +301,7 @@ pub(crate) struct ArmArgs {
     pub(crate) bootstrap: bool,
 
     /// How long a node may take to answer.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(crate) wait: Duration,
 
     /// Print JSON objects, one on each line.
@@ -316,7 +316,7 @@ pub(crate) struct ArmArgs {
 #[derive(Args, Debug)]
 pub(crate) struct AskArgs {
     /// How long the nodes may take to answer.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(crate) wait: Duration,
 
     /// Print JSON objects, one on each line.

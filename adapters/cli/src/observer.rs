@@ -86,7 +86,7 @@ impl Holding {
                 format!("held by {}", client.as_deref().unwrap_or(short(owner)))
             }
             Self::Unknown { error: Some(error) } => error.clone(),
-            Self::Unknown { error: None } => "unknown, too few nodes have answered".to_owned(),
+            Self::Unknown { error: None } => "unknown, too few nodes could be read".to_owned(),
         }
     }
 

@@ -279,6 +279,17 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")
         }
+        (
+            AcquireError::Contended {
+                free_in: Some(left),
+                ..
+            },
+            None,
+        ) if *left > args.nodes.max_ttl.as_duration() => {
+            format!(
+                "{error}. That is longer than --max-ttl, so the key may be the mark of a job that is done: see `quorlock status`"
+            )
+        }
         _ => error.to_string(),
     };
     Failed::new(exit, error)

@@ -69,6 +69,9 @@ pub(crate) fn status(
                 let former = status;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
                 kept = why_kept(&former, &status);
+                if former.holder == Holder::Free {
+                    complain("the lock was free already");
+                }
                 for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
                     complain(format!(
                         "{name} may still have the key: check it later with `quorlock status`"
@@ -111,6 +114,7 @@ pub(crate) fn status(
 }
 
 /// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
+/// Nor does it vote if this user may not read its clock.
 async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
@@ -125,10 +129,11 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
     ];
     let refusal = |reply: Value<'_>| {
         let line = reply.as_error()?;
-        let is_refused = CODES.iter().any(|code| line.starts_with(code));
+        let lacks_time = line.starts_with(b"NOPERM") && text(line).contains("'time'");
+        let is_refused = lacks_time || CODES.iter().any(|code| line.starts_with(code));
         is_refused.then(|| ServerError::new(line))
     };
-    let mut probes = vec![PROBE.to_vec()];
+    let mut probes = vec![PROBE.to_vec(), vec![b"TIME"]];
     probes.extend(observer.client.is_cluster().then(|| WITH_KEY.to_vec()));
     let answers = observer.ask_all(async |mut node| node.call_all(&probes, refusal).await);
     for (name, answer) in answers.await {

@@ -250,10 +250,14 @@ fn a_lock_is_taken_away_from_a_dead_holder() {
     assert!(began.elapsed() < Duration::from_secs(5));
     let again = || outcome(run_on(&urls, &["--every", "1h", "nightly", "echo", "ran"])).stdout;
     assert_eq!(again(), "");
-    assert_eq!(
-        outcome(quorlock_on("unlock", &urls, &["nightly"])).code(),
-        0
-    );
+    let plain = outcome(run_on(&urls, &["-n", "--max-ttl=10s", "nightly", "true"])).stderr;
+    assert!(plain.contains("mark of a job"), "{plain}");
+    for (key, is_free) in [("nightyl", true), ("nightly", false)] {
+        let unlocked = outcome(quorlock_on("unlock", &urls, &[key]));
+        assert_eq!(unlocked.code(), 0);
+        let says_so = unlocked.stderr.contains("was free already");
+        assert_eq!(says_so, is_free, "{}", unlocked.stderr);
+    }
     assert_eq!(again(), "ran\n");
     assert_eq!(outcome(quorlock_on("unlock", &urls, &[])).code(), 64);
 }

@@ -286,7 +286,7 @@ fn a_lock_that_can_not_be_read_is_explained() {
     let lines: Vec<&str> = told.lines().map(|line| &line[21..]).collect();
     let words = format!("{}: WRONGTYPE", fleet[0].address());
     assert!(lines[0].starts_with(&words), "{told}");
-    assert_eq!(lines[1..], ["unknown, too few nodes have answered"]);
+    assert_eq!(lines[1..], ["unknown, too few nodes could be read"]);
     let told = &seconds(&["--json", "key"]).answers()[0];
     assert!(told["error"].as_str().unwrap().starts_with(&words));
 }

@@ -197,6 +197,17 @@ fn a_node_that_refuses_the_key_does_not_vote_for_it() {
     }
 }
 
+/// Scripts read the clock of their server, and Redis 7.0 does not say which command a script may not run.
+#[test]
+fn a_node_that_refuses_the_time_does_not_vote() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-time"]);
+    let told = status(&fleet.urls(), &["-w", "2s"]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("'time'"), "{}", told.stdout);
+}
+
 #[test]
 fn a_node_that_refuses_all_writes_does_not_vote() {
     let _turn = turn::take();
