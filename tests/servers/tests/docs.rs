@@ -15,6 +15,7 @@ use std::thread;
 
 use futures_lite::future::block_on;
 use quorlock_driver::Verdict;
+use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::repository::names_of_tests;
 use quorlock_tests::servers::{Options, Server};
@@ -275,7 +276,7 @@ fn the_map_names_every_source_file() {
     );
 }
 
-/// A client with the rights from the page can wait for a lock, hold, renew and release it.
+/// A client with the rights from the page can wait for a lock, hold, renew and release it. It can't empty the server.
 #[test]
 fn the_rights_on_the_page_are_enough() {
     let page = page("core/docs/servers.md");
@@ -283,13 +284,20 @@ fn the_rights_on_the_page_are_enough() {
     let user = lines.find(|line| line.starts_with("user ")).unwrap();
     let user = user.replace("PASSWORD", "s3cret");
     let server = Server::start(&Options::new().with_line(user));
+    let mut connection = Connection::to(&server);
+    for command in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "CLIENT PAUSE 1"] {
+        let mut words = vec!["ACL", "DRYRUN", "locks"];
+        words.extend(command.split(' '));
+        let answer = connection.call(&words);
+        assert_ne!(answer.value().as_str(), Some("OK"), "{command}");
+    }
     let url = format!("redis://locks:s3cret@{}", server.address());
     let builder = deployed(quorlock_tokio::builder()).nodes([url]).unwrap();
     let client = builder.build().unwrap();
     let soon = Duration::from_secs(5);
     block_on(async {
         let nodes = client.ready(soon).await.unwrap();
-        println!("{nodes:?}");
+        assert_eq!(nodes.first().unwrap().warning, None);
         let lock = client
             .lock("nightly-report")
             .ttl(Duration::from_millis(600));
