@@ -1,5 +1,6 @@
 //! The work of the keeper: starts the command, and ends all its processes in time.
 
+use core::mem;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -90,6 +91,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         signals,
         got: BTreeMap::new(),
         terminated: Vec::new(),
+        expects_term: false,
         witness,
         counted: false,
         ending: None,
@@ -129,6 +131,8 @@ struct Supervision {
     got: BTreeMap<i32, Moment>,
     /// The processes that have got the last `SIGTERM` for `quorlock`.
     terminated: Vec<Pid>,
+    /// The job has got `SIGTERM`, and `quorlock` has not reported that yet.
+    expects_term: bool,
     witness: Option<Witness>,
 
     deadline: Deadline,
@@ -256,6 +260,9 @@ impl Supervision {
         if status.signaled() {
             // a signal that kills a script must also end its steps
             let is_term = status.terminating_signal() == Some(Signal::TERM.as_raw());
+            if is_term && self.terminated.is_empty() {
+                self.ask_who_got_term();
+            }
             let spared = self.terminated.iter().filter(|_| is_term).copied();
             // many programs skip their cleanup if they get a second signal
             self.end(self.job.kill_after, &spared.collect::<Vec<_>>());
@@ -265,6 +272,21 @@ impl Supervision {
                 Background::Leave => {}
                 Background::Wait => self.announce = Some(Moment::now().after(SOON)),
             }
+        }
+    }
+
+    /// After `kill %1`, the command may die before `quorlock` reports the signal. The witness knows whether all steps have got it.
+    fn ask_who_got_term(&mut self) {
+        // the keeper must not wait for an answer shortly before the deadline
+        let has_time = Moment::now() < self.deadline.kill.before(COUNT_BEFORE);
+        if has_time
+            && self
+                .witness
+                .as_mut()
+                .is_some_and(|it| it.has_got(Signal::TERM))
+        {
+            self.terminated = self.tree.steps();
+            self.expects_term = true;
         }
     }
 
@@ -383,6 +405,9 @@ impl Supervision {
             if matches!(self.tree.state, CommandState::Stopped) {
                 self.tree.signal_all(signal, &[]);
             }
+            return;
+        }
+        if signal == Signal::TERM && mem::take(&mut self.expects_term) {
             return;
         }
         if signal == Signal::TERM && !was_sent_to_all {

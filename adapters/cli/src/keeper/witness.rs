@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_millis(200);
 pub(super) struct Witness {
     pid: Pid,
     questions: UnixStream,
-    /// The signals that the keeper has asked for, and `None` for [`FORGET`].
+    /// The signals that the keeper has asked for, and `None` for a question whose answer does not matter.
     unanswered: Vec<Option<Signal>>,
 }
 
@@ -75,15 +75,27 @@ impl Witness {
 
     /// Forgets all signals so far. Fails if the witness was killed.
     pub(super) fn forget(&mut self) -> io::Result<()> {
+        self.ask_and_wait(FORGET).map(drop)
+    }
+
+    /// Like [`ask`](Self::ask), but waits for the answer. False if the witness does not answer in time, or has other questions.
+    pub(super) fn has_got(&mut self, signal: Signal) -> bool {
+        let number = u8::try_from(signal.as_raw());
+        self.unanswered.is_empty() && number.is_ok_and(|it| self.ask_and_wait(it).unwrap_or(false))
+    }
+
+    fn ask_and_wait(&mut self, question: u8) -> io::Result<bool> {
         self.questions.set_nonblocking(false)?;
         self.questions.set_read_timeout(Some(PATIENCE))?;
-        self.questions.write_all(&[FORGET])?;
-        match self.questions.read_exact(&mut [0]) {
+        self.questions.write_all(&[question])?;
+        let mut answer = [0];
+        match self.questions.read_exact(&mut answer) {
             // the machine is busy, and the answer comes later
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.unanswered.push(None),
             answered => answered?,
         }
-        self.questions.set_nonblocking(true)
+        self.questions.set_nonblocking(true)?;
+        Ok(answer != [0])
     }
 
     /// The signals that the job has not received.

@@ -174,6 +174,31 @@ fn a_repeated_signal_is_passed_on_each_time() {
     wait_for_death(quorlock);
 }
 
+/// `kill %1` signals the whole job. The keeper may see the end of the script before `quorlock` has told it of the signal.
+#[test]
+fn a_step_gets_the_signal_for_its_job_once() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let shell = Shell::start(Marks::new());
+    let step =
+        "trap 'echo TERM >> got' TERM; touch got ready; while [ -e ready ]; do sleep 0.01; done";
+    fs::write(shell.marks().path("step"), step).unwrap();
+    // the script dies only after the first signal has arrived, so that the two do not merge
+    let script = "echo $$ > pid; trap : TERM; sh step & until [ -s got ]; do sleep 0.01; done
+        trap - TERM; kill $$";
+    let quorlock = shell.run(&fleet[0], &[], script);
+    let script = shell.marks().pid("pid");
+    kill_process(quorlock, Signal::STOP).unwrap();
+    kill_process_group(quorlock, Signal::TERM).unwrap();
+    wait_for_death(script);
+    kill_process(quorlock, Signal::CONT).unwrap();
+    // a second signal would arrive some milliseconds later
+    thread::sleep(Duration::from_millis(300));
+    assert_eq!(shell.marks().wait_for("got"), "TERM\n");
+    fs::remove_file(shell.marks().path("ready")).unwrap();
+    wait_for_death(quorlock);
+}
+
 /// `timeout` leaves the job too. With `exec`, `quorlock` leads the session, as with `ssh -t`.
 #[test]
 fn each_signal_reaches_a_command_that_has_left_the_job() {
