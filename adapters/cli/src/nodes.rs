@@ -266,6 +266,16 @@ impl FromStr for NodeGroup {
         if is_cut(&urls) {
             return Err(CUT);
         }
+        let has_name = |url: &String| {
+            url.split([':', '/', '?'])
+                .next()
+                .is_some_and(|it| it.contains('='))
+        };
+        if urls.iter().any(has_name) {
+            return Err(
+                "a comma separates the nodes of one shard: put a space before the next shard, or give --shard again",
+            );
+        }
         Ok(Self {
             shard: Some(name.to_owned()),
             urls,

@@ -111,6 +111,7 @@ fn parse(text: &str) -> Result<NodeUrl, UrlFault> {
     let tls = Err(UrlFault::Tls);
     match &*scheme.to_ascii_lowercase() {
         _ if is_list(text) => Err(UrlFault::List),
+        _ if has_broken_scheme(text) => Err(UrlFault::SchemeBroken),
         "redis" | "valkey" => tcp(&url?, None),
         "rediss" | "valkeys" => tcp(&url?, Some(tls?)),
         "redis+sentinel" | "valkey+sentinel" => sentinel(&url?, None),
@@ -130,10 +131,20 @@ fn split_scheme(text: &str) -> (&str, &str) {
     }
 }
 
-/// Whether another URL follows after a comma or a space. It would look like a part of the first URL's password.
+/// Whether another URL follows after a separator. It would look like a part of the first URL's password.
 fn is_list(text: &str) -> bool {
-    let mut others = text.split([',', ' ']).skip(1);
-    others.any(|other| split_scheme(other).1.len() < other.len())
+    let parts = text.split(|it: char| it == ',' || it == ';' || it.is_whitespace());
+    parts.skip(1).any(|other| other.contains("://"))
+}
+
+/// Whether the text is like `eu=rediss://..` or `rediss:/..`. The scheme would look like a user name, and the client would send the
+/// password without TLS.
+fn has_broken_scheme(text: &str) -> bool {
+    const ENDINGS: [&str; 5] = ["redis", "rediss", "sentinel", "valkey", "valkeys"];
+    let lower = text.to_ascii_lowercase();
+    let is_in_text =
+        |name| lower.contains(&format!("{name}:/")) || lower.contains(&format!("{name}//"));
+    split_scheme(text) == ("redis", text) && ENDINGS.into_iter().any(is_in_text)
 }
 
 /// The parts of `[user[:password]@]address[/path][?query]`.
@@ -226,7 +237,7 @@ pub enum UrlFault {
     /// The URL has no host name.
     #[error("the host is missing")]
     HostMissing,
-    /// The text has several nodes, separated by commas or spaces.
+    /// The text has several nodes, separated by commas, semicolons or white space.
     #[error("these are several nodes: give each of them on its own")]
     List,
     /// The URL names sentinels, but not the primary.
@@ -256,6 +267,9 @@ pub enum UrlFault {
     /// No node has a URL with this scheme.
     #[error("unknown scheme `{0}`: use redis://, rediss://, redis+sentinel:// or unix://")]
     Scheme(String),
+    /// Other text stands before the scheme, or its `://` is not complete.
+    #[error("a URL must begin with its scheme and `://`, as in rediss://HOST")]
+    SchemeBroken,
     /// The URL asks for TLS, but the feature `tls` is off.
     #[error("this program was built without TLS: turn on the feature `tls` of quorlock")]
     Tls,

@@ -193,7 +193,7 @@ fn bad_urls_are_named_and_passwords_are_not() {
             "unix:///s?pass=abc&secret=",
             "write `&` in a password as %26",
         ),
-        ("secret@redis://host", "a user name but no password"),
+        ("secret@redis://host", "must begin with its scheme"),
         (
             "redis://h:1?password=sec@secret",
             "write `@` in a query as %40",
@@ -317,5 +317,33 @@ fn what_is_wrong_is_named() {
     ] {
         let error = text.parse::<NodeUrl>().unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
+    }
+}
+
+/// Each of these was read as one node without TLS, or with the other URLs in its password.
+#[test]
+fn a_url_never_becomes_a_user_name_or_a_password() {
+    for (text, words) in [
+        ("eu=rediss://:s3cret@a", "must begin with its scheme"),
+        ("\"rediss://:s3cret@a", "must begin with its scheme"),
+        ("rediss:/:s3cret@a", "must begin with its scheme"),
+        ("REDISS//:s3cret@a", "must begin with its scheme"),
+        ("redis://:s3cret@a;redis://:s3cret@b", "several nodes"),
+        ("redis://:s3cret@a\nredis://:s3cret@b", "several nodes"),
+        ("redis://:s3cret@a,b=redis://:s3cret@b", "several nodes"),
+    ] {
+        let error = text.parse::<NodeUrl>().unwrap_err().to_string();
+        assert!(
+            error.contains(words) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+    for text in [
+        "redis:6379",
+        "redis/2",
+        "redis:s3cret@a",
+        "redis://:a;b,c@a",
+    ] {
+        text.parse::<NodeUrl>().unwrap();
     }
 }
