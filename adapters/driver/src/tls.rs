@@ -157,7 +157,12 @@ impl Tls {
             None => builder.with_platform_verifier()?,
         };
         let config = match &self.identity {
-            Some(identity) => builder.with_client_cert_resolver(Arc::clone(identity)),
+            Some(identity) => {
+                let mut config = builder.with_client_cert_resolver(Arc::clone(identity));
+                // a resumed session would keep a certificate that was renewed since
+                config.resumption = rustls::client::Resumption::disabled();
+                config
+            }
             None => builder.with_no_client_auth(),
         };
         if self.ca_file.is_some() {

@@ -93,6 +93,28 @@ fn smol_holds_and_loses_a_lock_over_tls() {
     holds_and_loses(quorlock_smol::builder);
 }
 
+/// A resumed session would have the former certificate. The server does not trust the new one, which shows that the client sends it.
+#[test]
+fn each_connection_shows_the_present_certificate() {
+    let ([old, new], port) = ([None; 2].map(Certificates::new), ports::free());
+    let _server = start(&old.secure(Options::new(), port));
+    let tls = Tls::new().ca(&old.read("ca.pem")).unwrap();
+    let tls = tls.identity_files(old.path("client.pem"), old.path("client.key"));
+    let url = format!("rediss://127.0.0.1:{port}");
+    let connect = || {
+        build(
+            quorlock_tokio::builder(),
+            &url,
+            tls.as_ref().unwrap().clone(),
+        )
+    };
+    block_on(connect().ready(SOON)).unwrap();
+    for file in ["client.pem", "client.key"] {
+        std::fs::write(old.path(file), new.read(file)).unwrap();
+    }
+    block_on(connect().ready(Duration::from_secs(1))).unwrap_err();
+}
+
 /// The caller writes the release itself. The bytes must not stay in rustls because tokio does not let that task write.
 #[test]
 fn a_task_without_budget_still_sends_its_release() {
