@@ -10,6 +10,7 @@ use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use clap::builder::{
@@ -19,7 +20,9 @@ use clap::builder::{
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use quorlock_groups::Placement;
-use quorlock_tokio::{Fencing, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl};
+use quorlock_tokio::{
+    Credentials, Fencing, Quorum, Replication, RestartCheck, Ticket, TicketError, Tls, Ttl,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
@@ -62,6 +65,10 @@ impl Cli {
                 .arg(all.help("Print all options"))
         };
         let mut command = Self::command().mut_subcommands(subcommand);
+        if has_two_urls(&line) {
+            let error = "two URLs follow one --node: give --node once for each URL";
+            return Err(command.error(ErrorKind::TooManyValues, error));
+        }
         let without_key = command.clone().mut_subcommand("run", without_key);
         let parsed = without_key.try_get_matches_from(&line);
         let parsed = parsed.or_else(|_| command.try_get_matches_from_mut(&line));
@@ -91,6 +98,13 @@ impl Cli {
         }
         Ok(self)
     }
+}
+
+/// Whether the line has `--node URL URL`. The second URL would be taken for KEY, and logs would show its password.
+fn has_two_urls(line: &[OsString]) -> bool {
+    let own = line.split(|word| word == "--").next().unwrap_or_default();
+    let is_url = |word: &OsString| word.to_string_lossy().contains("://");
+    own.windows(3).any(|words| matches!(words, [option, one, two] if option == "--node" && is_url(one) && is_url(two)))
 }
 
 /// The form of `run` with `--key` or `--ticket`. Its first word that is no option starts CMD, and all later options belong to CMD.
@@ -264,6 +278,14 @@ pub(crate) struct NodeArgs {
     /// its start.
     #[arg(long, default_value = "10s", value_parser = max_ttl, env = "QUORLOCK_MAX_TTL")]
     pub(crate) max_ttl: Ttl,
+
+    /// The last content of the password file. The file may be a pipe, which can be read only once.
+    #[arg(skip)]
+    pub(crate) last_credentials: Arc<Mutex<Option<Credentials>>>,
+
+    /// The TLS settings, after their files were read. They may be pipes too.
+    #[arg(skip)]
+    pub(crate) tls: OnceLock<Tls>,
 }
 
 /// How nodes vote.

@@ -7,6 +7,7 @@ use std::env::{self, VarError};
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
@@ -167,17 +168,37 @@ pub(crate) fn embedded(count: u8, replicas: u8) -> Result<(NodeGroup, Vec<Server
 pub(crate) struct PasswordFile {
     path: PathBuf,
     user: Option<String>,
+    last: Arc<Mutex<Option<Credentials>>>,
 }
 
 impl PasswordFile {
     pub(crate) fn of(args: &NodeArgs) -> Option<Self> {
-        let (path, user) = (args.password_file.clone()?, args.user.clone());
-        Some(Self { path, user })
+        Some(Self {
+            path: args.password_file.clone()?,
+            user: args.user.clone(),
+            last: Arc::clone(&args.last_credentials),
+        })
     }
 
+    /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
+    ///
     /// # Errors
-    /// The file can't be read.
+    /// This is the first call, and the file can't be read.
     pub(crate) fn read(&self) -> io::Result<Credentials> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let credentials = match last.take() {
+            None => self.read_file()?,
+            Some(last) if self.path.is_file() => {
+                let present = self.read_file().ok();
+                present.filter(|it| !it.password.is_empty()).unwrap_or(last)
+            }
+            // a second read of a pipe could block for good
+            Some(last) => last,
+        };
+        Ok(last.insert(credentials).clone())
+    }
+
+    fn read_file(&self) -> io::Result<Credentials> {
         let text = fs::read_to_string(&self.path);
         let name = |error| io::Error::other(format!("{}: {error}", self.path.display()));
         Ok(Credentials {
@@ -195,6 +216,9 @@ impl PasswordFile {
 /// # Errors
 /// A file can't be read, or has no valid certificate or key.
 pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
+    if let Some(tls) = args.tls.get() {
+        return Ok(tls.clone());
+    }
     let failed = |files: &dyn Display, error| {
         if let TlsError::File(..) = error {
             // this error names its file
@@ -216,7 +240,7 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     if let Some(name) = &args.server_name {
         tls = tls.server_name(name).map_err(Failed::usage)?;
     }
-    Ok(tls)
+    Ok(args.tls.get_or_init(|| tls).clone())
 }
 
 /// The shards, if there are any. The command line takes precedence over the environment.

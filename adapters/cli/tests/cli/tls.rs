@@ -1,6 +1,7 @@
 //! Nodes that need TLS and a client certificate, or a password from a file.
 
 use core::time::Duration;
+use std::io::{self, Write};
 use std::{fs, thread};
 
 use quorlock_tests::certificates::Certificates;
@@ -147,19 +148,72 @@ fn a_password_comes_from_a_file() {
         "{}",
         done.stderr
     );
-    let missing = [
-        "--wait",
-        "1s",
-        "--password-file",
-        "/none",
-        "key",
-        "--",
-        "echo",
-    ];
-    let missing = outcome(run_on(&url, &missing));
-    assert!(
-        missing.stderr.contains("no credentials: /none"),
-        "{}",
-        missing.stderr
+    let missing = outcome(run_on(&url, &["--password-file", "/none", "key", "echo"]));
+    assert_eq!(missing.code(), 64, "{}", missing.stderr);
+    assert!(missing.stderr.contains("/none"), "{}", missing.stderr);
+}
+
+/// The file is empty while it is rewritten, and then it is missing.
+#[test]
+fn a_holder_reconnects_with_its_last_password() {
+    let _turn = turn::take();
+    let (server, marks) = (
+        Server::start(&Options::new().with_password("s3cret")),
+        Marks::new(),
     );
+    let file = marks.path("password");
+    fs::write(&file, "s3cret").unwrap();
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let url = [server.address().to_string()];
+    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
+    command
+        .current_dir(marks.directory())
+        .env("QUORLOCK_PASSWORD_FILE", &file);
+    let running = Running::start(command);
+    marks.wait_for("running");
+    let mut admin = Connection::to(&server);
+    for spoil in [|file| fs::write(file, ""), fs::remove_file] {
+        spoil(&file).unwrap();
+        admin.call(&["CLIENT", "KILL", "USER", "default"]);
+        thread::sleep(Duration::from_millis(2_200));
+    }
+    fs::remove_file(marks.path("running")).unwrap();
+    let done = running.finish();
+    assert_eq!(done.code(), 0, "{}", done.stderr);
+}
+
+/// `--password-file <(vault read ..)` is a pipe, which can be read only once.
+#[test]
+fn secrets_come_from_pipes() {
+    let _turn = turn::take();
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = certificates.secure(Options::new().with_password("s3cret"), port);
+    let options = options.with_line("tls-auth-clients no");
+    let _server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
+    let url = [format!("rediss://127.0.0.1:{port}")];
+    fs::write(certificates.path("password"), "s3cret").unwrap();
+    for (piped, content, other, file) in [
+        ("--password-file", "password", "--ca-file", "ca.pem"),
+        ("--ca-file", "ca.pem", "--password-file", "password"),
+    ] {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(&certificates.read(content)).unwrap();
+        drop(writer);
+        let mut command = quorlock_on("list", &url, &[]);
+        command
+            .args([piped, "/dev/stdin", other])
+            .arg(certificates.path(file));
+        let listed = command.stdin(reader).output().unwrap();
+        assert!(listed.status.success(), "{piped}: {listed:?}");
+    }
+}
+
+/// The second URL would be the name of the lock, and the log would show its password.
+#[test]
+fn each_url_needs_its_option() {
+    let url = "redis://:s3cret@127.0.0.1:1";
+    let ran = outcome(run_on(&[], &["-n", "--node", url, url, "key", "true"]));
+    assert_eq!(ran.code(), 64, "{}", ran.stderr);
+    assert!(ran.stderr.contains("once for each"), "{}", ran.stderr);
+    assert!(!ran.stderr.contains("s3cret"), "{}", ran.stderr);
 }
