@@ -159,6 +159,8 @@ impl Model for Checked {
 /// A claim about every state, with the number of the invariant of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
+    /// A part of I4: while a second lease is valid, no release deletes the key of another owner.
+    NoStaleDelete,
     /// I3: after a write of a newer lease, the storage accepts no write of an older one.
     NoStaleWrite,
     /// No two clients believe that they hold the lock. No lease can guarantee this, because a paused client does not notice the
@@ -204,6 +206,7 @@ impl Claim {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
+            Self::NoStaleDelete => "no stale delete",
             Self::NoStaleWrite => "no stale write",
             Self::OneBeliever => "one believer",
             Self::OneHolder => "one holder",
@@ -214,6 +217,7 @@ impl Claim {
 
     pub(crate) fn property(self) -> Property<Checked> {
         let condition: fn(&Checked, &World) -> bool = match self {
+            Self::NoStaleDelete => |_, world| !world.history.stale_delete,
             Self::NoStaleWrite => |_, world| !world.resource.took_stale,
             Self::OneBeliever => |_, world| world.believers() <= 1,
             Self::OneHolder => |_, world| world.holders() <= 1,

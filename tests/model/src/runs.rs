@@ -226,7 +226,7 @@ fn releases() -> Vec<Run> {
             "late-release",
             "a release may arrive after the next grant",
             LATE,
-            &[Claim::OneHolder, Claim::OwnKeysOnly],
+            &[Claim::OneHolder, Claim::OwnKeysOnly, Claim::NoStaleDelete],
             &[Sight::StaleRelease],
         ),
         violated(
@@ -236,7 +236,7 @@ fn releases() -> Vec<Run> {
                 owners: Owners::Ignored,
                 ..LATE
             },
-            Claim::OwnKeysOnly,
+            Claim::NoStaleDelete,
         ),
     ]
 }

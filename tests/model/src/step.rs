@@ -71,6 +71,11 @@ impl World {
     pub(crate) fn actions(&self, scope: &Scope, actions: &mut Vec<Action>) {
         if !self.has_begun(scope) {
             actions.push(Action::Acquire(Who::A));
+            // if the clients are alike, it does not matter which of them asks first
+            let ([a, b], [lease_a, lease_b]) = (scope.intents, scope.lease);
+            if (a, lease_a) != (b, lease_b) && b.acquire > 0 {
+                actions.push(Action::Acquire(Who::B));
+            }
             return;
         }
         if self.is_over(scope) {
@@ -96,9 +101,11 @@ impl World {
         }
     }
 
-    /// Client A asks first, at tick 0. The clients are alike, and nothing can go wrong before.
+    /// A run begins with a request at tick 0. Nothing can go wrong before.
     fn has_begun(&self, scope: &Scope) -> bool {
-        self.client(Who::A).left.acquire < scope.intents[Who::A.index()].acquire
+        let has_asked =
+            |who: &Who| self.client(*who).left.acquire < scope.intents[who.index()].acquire;
+        Who::ALL.iter().any(has_asked)
     }
 
     /// Whether the rest of the run can't violate the claims any more.
@@ -279,7 +286,9 @@ impl World {
         *server = executed.server;
         self.history.met_foreign |= executed.met_foreign;
         if executed.met_foreign && request.operation == Operation::Release {
-            self.history.stale_release |= self.history.leases >= 2 && self.holders() == 1;
+            let is_stale = self.history.leases >= 2 && self.holders() == 1;
+            self.history.stale_release |= is_stale;
+            self.history.stale_delete |= is_stale && executed.touched_foreign;
         }
         self.history.touched_foreign |= executed.touched_foreign;
         executed.answered

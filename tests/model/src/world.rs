@@ -46,6 +46,8 @@ pub(crate) struct History {
     pub(crate) met_foreign: bool,
     /// That happened while a second lease was valid.
     pub(crate) stale_release: bool,
+    /// Such a release deleted the key.
+    pub(crate) stale_delete: bool,
     /// A restarted node was in the quorum of a second lease.
     pub(crate) restarted_grants: bool,
     /// A lease was renewed.
