@@ -55,8 +55,10 @@ fn is_noticed(copy: &Path, fault: &Fault) -> bool {
     let (_, said) = play(copy, &[fault]);
     fs::write(&file, source).expect("a file of the copy");
     let missing = fault.noticed.iter().find(|(scenario, words)| {
-        let test = format!("{}::on ... FAILED", scenario.replace('-', "_"));
-        !said.contains(&test) || !said.contains(words)
+        // the output of each failed test has such a heading
+        let heading = format!("{}::on stdout ----", scenario.replace('-', "_"));
+        let mut outputs = said.split("\n---- ");
+        !outputs.any(|output| output.starts_with(&heading) && output.contains(words))
     });
     let seconds = began.elapsed().as_secs();
     match missing {
