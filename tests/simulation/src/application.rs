@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use quorlock_core::{AcquireRequest, Detached, FencingToken, Keys, LockId, Ttl, Wait};
+use quorlock_core::{AcquireRequest, Detached, FencingToken, Keys, LockId, NodeSet, Ttl, Wait};
 
 use super::client::{Stage, Wanted};
 use super::clock::{nanos, ttl};
@@ -38,6 +38,7 @@ impl World<'_> {
             answer_by: patience.unwrap_or(now + operation.ttl / 2),
             must,
             grant: None,
+            broken: NodeSet::EMPTY,
         });
         if let Some(after) = operation.give_up {
             self.later(client, lock, after, Step::GiveUp);

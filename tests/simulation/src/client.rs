@@ -2,7 +2,7 @@
 
 use quorlock_core::{
     ClusterConfig, Config, CoreClient, Detached, Endpoint, Fencing, Instant, LockId, NodeConfig,
-    NodeId, Ttl,
+    NodeId, NodeSet, Ttl,
 };
 
 use super::clock::ttl;
@@ -35,6 +35,8 @@ pub(super) struct Wanted {
     pub(super) must: bool,
     /// The owner that the nodes store while it is held, and its token.
     pub(super) grant: Option<Detached>,
+    /// Nodes whose connections have ended since the application released the lock.
+    pub(super) broken: NodeSet,
 }
 
 /// A node as a client knows it.
@@ -148,6 +150,11 @@ impl Participant {
 
     /// The connection to a node has ended. Returns its number.
     pub(super) fn leave(&mut self, node: NodeId) -> Option<usize> {
+        for wanted in &mut self.wanted {
+            if matches!(wanted.stage, Stage::Released { .. }) {
+                wanted.broken.insert(node);
+            }
+        }
         self.peers.get_mut(node.index())?.current.take()
     }
 

@@ -1,7 +1,7 @@
 //! Compares what clients report with the true state: who holds a key, the order of events, and verdicts on releases.
 
 use quorlock_core::event::{Released, Verdict};
-use quorlock_core::{Event, FencingToken, LockId};
+use quorlock_core::{Event, FencingToken, LockId, NodeSet};
 
 use super::client::Stage;
 use super::invariant::{Broken, Checked, Invariant};
@@ -196,6 +196,8 @@ pub(super) struct Facts {
     pub(super) holding: usize,
     /// The client had reported the loss before.
     pub(super) lost: bool,
+    /// Nodes that may have got the release twice. The second one finds no key.
+    pub(super) broken: NodeSet,
 }
 
 /// Checks that a verdict is true.
@@ -204,13 +206,18 @@ pub(super) fn check_verdict(client: usize, released: &Released, facts: Facts) ->
         needed,
         holding,
         lost,
+        broken,
     } = facts;
     let report = &released.report;
     let wrong = match released.verdict {
         Verdict::Unverified { .. } | Verdict::Verified if lost => {
             Some("it had reported the loss".to_owned())
         }
-        Verdict::Verified => (holding >= needed).then(|| format!("{holding} nodes still have it")),
+        Verdict::Verified if holding >= needed => Some(format!("{holding} nodes still have it")),
+        Verdict::Verified => {
+            let had = report.released.union(report.unknown).union(broken).len();
+            (had < needed).then(|| format!("only {had} nodes can have had it"))
+        }
         Verdict::ExpiredEarlier => {
             let had = report.released.union(report.unknown).len();
             (!lost && had >= needed).then(|| format!("{had} nodes may have had it"))
@@ -426,6 +433,7 @@ mod verdict_tests {
             needed: 2,
             holding,
             lost,
+            broken: NodeSet::EMPTY,
         };
         let found = broken(check_verdict(0, &released, facts));
         assert!(matches!(found, None | Some(Invariant::TrueVerdicts)));
@@ -448,6 +456,11 @@ mod verdict_tests {
             let report = report(3, 0);
             assert_eq!(told(Verdict::Verified, report, holding, false), is_true);
         }
+    }
+
+    #[test]
+    fn i07_verified_without_the_key_is_seen() {
+        assert!(!told(Verdict::Verified, report(1, 0), 0, false));
     }
 
     #[test]

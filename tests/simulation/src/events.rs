@@ -181,6 +181,7 @@ impl World<'_> {
             needed: self.plan.settings.needed(self.servers.len()),
             holding: self.servers.iter().filter(holds).count(),
             lost: wanted.stage == Stage::Released { lost: true },
+            broken: wanted.broken,
         };
         check_verdict(client, released, facts)
     }

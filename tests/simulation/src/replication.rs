@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use quorlock_core::RestartCheck;
 use quorlock_embedded::{
     Incarnation, Node, Offset, ServerConfig, ServerLimits, ServerTime, Snapshot,
 };
@@ -112,7 +113,7 @@ impl World<'_> {
         let server = &mut self.servers[node];
         if server.down_by == Some(fault) {
             let old = server.endpoint();
-            server.promote(self.now);
+            server.promote(self.now, self.plan.settings.restart_check);
             let new = server.endpoint();
             self.tell_all(node, |view| {
                 view.replace(&old, &new);
@@ -273,7 +274,7 @@ impl Server {
     }
 
     /// The replica with the most data replaces the node. Its process is old, and its clock is the same.
-    pub(super) fn promote(&mut self, now: u64) {
+    pub(super) fn promote(&mut self, now: u64, check: RestartCheck) {
         let Some(ahead) = self.ahead() else { return };
         let Copied { keys, renewals } = ahead.has.copied.clone();
         let time = self.clock.server_time(now, self.jumped_us);
@@ -285,7 +286,8 @@ impl Server {
         self.renewals = renewals;
         self.sent = self.node.written();
         self.down_by = None;
-        self.forgot_at = None;
+        // only this check promises to notice a promotion
+        self.forgot_at = (check == RestartCheck::Strict).then_some(now);
         self.promoted_at = Some(now);
     }
 }
