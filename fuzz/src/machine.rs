@@ -5,12 +5,12 @@ use std::collections::{HashMap, VecDeque};
 
 use arbitrary::{Arbitrary, Unstructured};
 use quorlock_core::commands::{
-    AcquireReply, Answer, ArmReply, Claim, Command, ExtendReply, Instruction, Locks, NextStep,
-    NodeState, Operation, ReleaseReply, RunId, ServerInfo,
+    AcquireReply, Answer, ArmReply, Claim, ClockSample, Command, ExtendReply, Instruction, Locks,
+    NextStep, NodeState, Operation, ReleaseReply, RunId, ServerInfo,
 };
 use quorlock_core::{
-    CommandError, Config, Event, Fairness, Instant, NodeConfig, NodeId, NodeSet, Owner, Problem,
-    RestartCheck, ServerError,
+    CommandError, Config, Event, Fairness, Instant, LockId, NodeConfig, NodeId, NodeSet, Owner,
+    Problem, RestartCheck, ServerError,
 };
 
 use crate::CLIENT_ID;
@@ -52,7 +52,7 @@ enum Reply {
 enum State {
     Connecting,
     Down,
-    /// The node is connected and has this uptime, in seconds.
+    /// The node is connected and has this uptime, in seconds. From 128 on, it can grant a lock without a script.
     Ready(u8),
     Stalled,
 }
@@ -94,6 +94,10 @@ struct Run {
     open: [VecDeque<Command>; NODES],
     /// Nodes that granted an acquire, for each owner.
     granted: HashMap<Owner, NodeSet>,
+    /// The owner of each lock that was acquired.
+    owners: HashMap<LockId, Owner>,
+    /// Nodes whose last answer to a renewal was yes, for each owner.
+    renewed: HashMap<Owner, NodeSet>,
 }
 
 impl Run {
@@ -110,6 +114,8 @@ impl Run {
             connected: NodeSet::EMPTY,
             open: [const { VecDeque::new() }; NODES],
             granted: HashMap::new(),
+            owners: HashMap::new(),
+            renewed: HashMap::new(),
         }
     }
 
@@ -141,9 +147,21 @@ impl Run {
             answer,
             Answer::Acquire(Ok(AcquireReply::Granted))
                 | Answer::HandOver(Ok((_, AcquireReply::Granted)))
+                | Answer::Set(Ok(true))
         );
-        if let (Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. }, true) =
-            (&command.instruction, granted)
+        if let Instruction::Extend { owner, .. } = command.instruction {
+            let renewed = self.renewed.entry(owner).or_default();
+            match answer {
+                Answer::Extend(Ok(ExtendReply::Extended)) => renewed.insert(node),
+                _ => renewed.remove(node),
+            };
+        }
+        if let (
+            Instruction::Acquire(claim)
+            | Instruction::HandOver { to: claim, .. }
+            | Instruction::Set(claim),
+            true,
+        ) = (&command.instruction, granted)
         {
             self.granted.entry(claim.owner).or_default().insert(node);
         }
@@ -160,6 +178,13 @@ impl Run {
                 let facts = ServerInfo {
                     run_id: RunId::new(&[b'a' + place as u8; 40]),
                     uptime: Some(Duration::from_secs(uptime.into())),
+                    can_kill: uptime >= 128,
+                    can_raise_scores: uptime >= 128,
+                    clock: (uptime >= 128).then_some(ClockSample {
+                        asked: self.now,
+                        heard: self.now,
+                        server_us: 1_800_000_000_000_000 + self.now.as_nanos() / 1_000,
+                    }),
                     ..ServerInfo::default()
                 };
                 (NodeState::Ready(facts), true)
@@ -194,6 +219,7 @@ impl Run {
             self.now
         );
         self.lives.assert_leases(self.now);
+        self.lives.assert_timer(next);
     }
 
     fn drain(&mut self) {
@@ -229,17 +255,17 @@ impl Run {
     }
 
     /// Checks that a success names a quorum, and only nodes that agreed.
-    fn count_votes(&self, event: &Event) {
-        let voted = match event {
+    fn count_votes(&mut self, event: &Event) {
+        let (voted, agreed) = match event {
             Event::Acquired(it) => {
-                let granted = self.granted.get(&it.owner);
-                let granted = granted.copied().unwrap_or_default();
-                assert!(it.granted.difference(granted).is_empty(), "{event:?}");
-                it.granted
+                self.owners.insert(it.lock, it.owner);
+                (it.granted, self.granted.get(&it.owner))
             }
-            Event::Extended(it) => it.extended,
+            Event::Extended(it) => (it.extended, self.renewed.get(&self.owners[&it.lock])),
             _ => return,
         };
+        let agreed = agreed.copied().unwrap_or_default();
+        assert!(voted.difference(agreed).is_empty(), "{event:?}");
         assert!(voted.len() >= NEEDED, "{event:?}");
     }
 
@@ -321,6 +347,13 @@ impl Reply {
             (Instruction::Release { .. }, Self::Foreign(_)) => {
                 Some(Answer::Release(Ok(ReleaseReply::HeldByOther)))
             }
+            (Instruction::Set(_), Self::Absent | Self::Done | Self::Foreign(_)) => {
+                Some(Answer::Set(Ok(matches!(self, Self::Done))))
+            }
+            (Instruction::Count(_), Self::Done | Self::Outbid(_)) => {
+                Some(Answer::Count(Ok(matches!(self, Self::Done))))
+            }
+            (Instruction::Clock, Self::Done) => Some(Answer::Clock(Ok(()))),
             (Instruction::Subscribe, Self::Done) => Some(Answer::Subscribe(Ok(()))),
             (Instruction::Unsubscribe, Self::Done) => Some(Answer::Unsubscribe(Ok(()))),
             _ => None,

@@ -75,7 +75,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         peers: ALL,
         reason: "a double is decimal, inf, -inf or nan; peers take whatever Rust's parser takes",
         example: ",infinity\r\n",
-        applies: |case| rejected(case, &[DecodeErrorKind::Double]),
+        applies: |case| rejected(case, &[DecodeErrorKind::Double]) && !is_decimal(line(case)),
     },
     Difference {
         peers: LENIENT,
@@ -162,6 +162,22 @@ fn padded(case: &Case<'_>) -> bool {
     digits.starts_with(b"0")
 }
 
+/// Whether a line is a finite number in the form of JSON, which we must accept as a double.
+fn is_decimal(line: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(line) else {
+        return false;
+    };
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let mantissa = unsigned.split(['e', 'E']).next().unwrap_or_default();
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    let are_digits = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
+    let is_padded = whole.len() > 1 && whole.starts_with('0');
+    are_digits(whole)
+        && are_digits(fraction)
+        && !is_padded
+        && text.parse().is_ok_and(f64::is_finite)
+}
+
 /// Whether a line is a number with white space around it.
 fn trimmed(case: &Case<'_>) -> bool {
     str::from_utf8(line(case)).is_ok_and(|text| {
@@ -178,7 +194,8 @@ fn in_line(case: &Case<'_>) -> bool {
 /// Whether the input begins a streamed type, or has a piece of one at a wrong place.
 fn pieces(case: &Case<'_>) -> bool {
     let stray = split_line(case).is_some_and(|(first, _)| b".;".contains(&first));
-    stray || case.input.windows(3).any(|bytes| bytes == b"?\r\n")
+    // we refuse a streamed type, so a frame that we have read has none
+    stray || case.ours.is_err() && case.input.windows(3).any(|bytes| bytes == b"?\r\n")
 }
 
 /// Whether the other decoder refused a frame that has a verbatim string with a colon in its format. This reads the bytes, because
