@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 async fn hold() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let (Some(key), Some(seconds)) = (arguments.next(), arguments.next()) else {
-        return Err("usage: hold KEY SECONDS NODE...".into());
+        return Err("usage: smol_hold KEY SECONDS NODE...".into());
     };
     let work = smol::Timer::after(Duration::from_secs(seconds.parse()?));
     let client = quorlock_smol::builder().nodes(arguments)?.build()?;

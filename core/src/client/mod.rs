@@ -402,7 +402,7 @@ impl CoreClient {
     /// when the socket accepts bytes again.
     ///
     /// # Errors
-    /// Those of `sink`. Report them with [`handle_disconnected`](Self::handle_disconnected).
+    /// Those of `sink`. Report them with [`handle_disconnected`](Self::handle_disconnected), at once or when reading fails too.
     pub fn write<E>(
         &mut self,
         conn: Conn,
