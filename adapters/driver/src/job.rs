@@ -248,15 +248,22 @@ impl Job {
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
         let (mut limit, mut was_contended) = (patience, false);
+        // why the last try has reached no quorum, if it has not
+        let mut outage = Box::default();
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard.after(self.now().duration_since(began))));
                     };
-                    return Err(self.in_doubt(keys, doubt, began));
+                    return Err(self.in_doubt(keys, doubt, outage, began));
                 }
                 Err(error) => error,
+            };
+            outage = if let AcquireError::Unreachable { refusal } = &refused {
+                refusal.problems.clone()
+            } else {
+                Box::default()
             };
             if let Some(again) = self.marked_for(&mut doubt).await {
                 return Ok(JobTurn::DoneElsewhere(again));
@@ -273,15 +280,10 @@ impl Job {
             let left = limit.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
                 // without marks, a doubt that has not expired only means that the other host is still running the job
-                if let Some(mut doubt) = doubt.filter(|_| !refused.is_final())
+                if let Some(doubt) = doubt.filter(|_| !refused.is_final())
                     && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
                 {
-                    if let AcquireError::Unreachable { refusal } = refused
-                        && doubt.problems.is_empty()
-                    {
-                        doubt.problems = refusal.problems;
-                    }
-                    return Err(self.in_doubt(keys, doubt, began));
+                    return Err(self.in_doubt(keys, doubt, outage, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
@@ -301,11 +303,24 @@ impl Job {
         }
     }
 
-    /// The error of a host that does not know whether the job is done, and has waited since `began`.
-    fn in_doubt(&self, keys: &Keys, doubt: Doubt, began: Instant) -> AcquireError {
+    /// The error of a host that does not know whether the job is done, and has waited since `began`. If it has seen no mark,
+    /// the error names the `outage`.
+    fn in_doubt(
+        &self,
+        keys: &Keys,
+        doubt: Doubt,
+        outage: Box<[(String, Problem)]>,
+        began: Instant,
+    ) -> AcquireError {
         let waited = self.now().duration_since(began);
         let mut refusal = self.request.refusal_of(keys, waited);
-        (refusal.problems, refusal.held_here) = (doubt.problems, false);
+        let has_seen_marks = !doubt.problems.is_empty();
+        refusal.problems = if has_seen_marks {
+            doubt.problems
+        } else {
+            outage
+        };
+        refusal.held_here = false;
         if doubt.marks_end <= self.now() {
             AcquireError::MayBeDone { refusal }
         } else {

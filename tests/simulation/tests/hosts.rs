@@ -1096,15 +1096,12 @@ fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     let every = |job: Job| job.every(INTERVAL);
     let turn = after_an_outage(every, INTERVAL / 3);
     assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
-    let turn = after_an_outage(every, INTERVAL * 3 / 5);
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
-    // if the outage does not end, the error names the node
-    let error = after_an_outage(every, INTERVAL * 2).unwrap_err();
-    assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
-    assert!(error.is_final(), "{error}");
+    // the second outage lasts for longer than the host waits
+    for outage in [INTERVAL * 3 / 5, INTERVAL * 2] {
+        let error = after_an_outage(every, outage).unwrap_err();
+        assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+        assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
+    }
     // this kind of job may run as soon as its mark has ended
     let turn = after_an_outage(|job| job.at_least(INTERVAL / 2), INTERVAL * 3 / 5);
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
