@@ -21,11 +21,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
-    Credentials, Fencing, Quorum, Replication, RestartCheck, Ticket, TicketError, Tls, Ttl,
+    Credentials, Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Tls, Ttl,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
+
+const STRAY_URL: &str = "the URL of a node is no name for a lock: give --node once for each URL";
 
 /// Run programs under a lock that a quorum of Redis servers grants.
 #[derive(Debug, Parser)]
@@ -65,13 +67,15 @@ impl Cli {
                 .arg(all.help("Print all options"))
         };
         let mut command = Self::command().mut_subcommands(subcommand);
-        if has_two_urls(&line) {
-            let error = "two URLs follow one --node: give --node once for each URL";
-            return Err(command.error(ErrorKind::TooManyValues, error));
-        }
         let without_key = command.clone().mut_subcommand("run", without_key);
         let parsed = without_key.try_get_matches_from(&line);
         let parsed = parsed.or_else(|_| command.try_get_matches_from_mut(&line));
+        let parsed = parsed.map_err(|error| match error.get(ContextKind::InvalidArg) {
+            Some(ContextValue::String(word)) if is_node_url(word.as_bytes()) => {
+                command.error(ErrorKind::UnknownArgument, STRAY_URL)
+            }
+            _ => error,
+        });
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| name_variable(error.format(&mut command), &command, &line))
@@ -79,6 +83,16 @@ impl Cli {
 
     /// Checks KEY and CMD, and applies the options that stand for other ones.
     fn normalize(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
+        let key = match &self.command {
+            Action::Arm(_) => None,
+            Action::List(list) => Some(list.pattern.as_bytes()),
+            Action::Run(run) => run.key.as_deref(),
+            Action::Status(status) => status.key.as_deref(),
+            Action::Unlock(lock) | Action::Watch(lock) => Some(&*lock.key),
+        };
+        if key.is_some_and(is_node_url) {
+            return Err(command.error(ErrorKind::UnknownArgument, STRAY_URL));
+        }
         if let Action::Run(run) = &mut self.command {
             if (!run.keys.is_empty() || run.ticket.is_some()) && run.key.is_some() {
                 let error = "--key and --ticket replace KEY: write all options first, and then CMD";
@@ -100,11 +114,10 @@ impl Cli {
     }
 }
 
-/// Whether the line has `--node URL URL`. The second URL would be taken for KEY, and logs would show its password.
-fn has_two_urls(line: &[OsString]) -> bool {
-    let own = line.split(|word| word == "--").next().unwrap_or_default();
-    let is_url = |word: &OsString| word.to_string_lossy().contains("://");
-    own.windows(3).any(|words| matches!(words, [option, one, two] if option == "--node" && is_url(one) && is_url(two)))
+/// Whether a word is the URL of a node. After `--node URL URL`, the second URL would be taken for KEY, and logs would show its
+/// password.
+fn is_node_url(word: &[u8]) -> bool {
+    str::from_utf8(word).is_ok_and(|it| it.contains("://") && it.parse::<NodeUrl>().is_ok())
 }
 
 /// The form of `run` with `--key` or `--ticket`. Its first word that is no option starts CMD, and all later options belong to CMD.

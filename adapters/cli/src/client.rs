@@ -60,7 +60,6 @@ pub(crate) fn builder(
         .tls(tls(nodes)?)
         .client_name(format!("quorlock:{}", std::process::id()));
     if let Some(file) = PasswordFile::of(nodes) {
-        file.read().map_err(Failed::usage)?;
         builder = builder.logins(move || {
             let login = file.read().map(|credentials| Login {
                 credentials,

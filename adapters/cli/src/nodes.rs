@@ -211,6 +211,17 @@ impl PasswordFile {
     }
 }
 
+/// Reads the password and the certificates for the first time. This may block, because their files may be pipes.
+///
+/// # Errors
+/// A file can't be read, or is not valid.
+pub(crate) fn read_secrets(args: &NodeArgs) -> Result<(), Failed> {
+    if let Some(file) = PasswordFile::of(args) {
+        file.read().map_err(Failed::usage)?;
+    }
+    tls(args).map(drop)
+}
+
 /// The TLS settings of the command line.
 ///
 /// # Errors

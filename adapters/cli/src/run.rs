@@ -34,6 +34,8 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 const LAST_LINES: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
+    // this comes first, so that a signal still ends the wait for a pipe
+    let secrets = nodes::read_secrets(&args.nodes);
     let signals = match Signals::start() {
         Ok(signals) => signals,
         Err(error) => return report::end(Err(Failed::system("signals can't be caught", error))),
@@ -43,7 +45,8 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
         Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
     };
     let report = Report::new(console.clone(), args.json, args.quiet);
-    let exit = start(args, signals, console, &report).unwrap_or_else(|failed| {
+    let ran = secrets.and_then(|()| start(args, signals, console, &report));
+    let exit = ran.unwrap_or_else(|failed| {
         let exit = failed.exit;
         report.say(&RunEvent::Failed(failed));
         exit

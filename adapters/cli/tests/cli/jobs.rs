@@ -181,7 +181,6 @@ fn a_ticket_is_taken_up_once() {
     assert_empty(&fleet);
 }
 
-/// The same forms as with `flock`: no `--` before the command, `-n` and `-w SECONDS`.
 #[test]
 fn embedded_nodes_have_the_replicas_that_the_command_wants() {
     let ran = outcome(run_on(
@@ -191,6 +190,7 @@ fn embedded_nodes_have_the_replicas_that_the_command_wants() {
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
 }
 
+/// The same forms as with `flock`: no `--` before the command, `-n` and `-w SECONDS`.
 #[test]
 fn the_command_line_of_flock_works() {
     let _turn = turn::take();

@@ -2,12 +2,14 @@
 
 use core::time::Duration;
 use std::io::{self, Write};
+use std::process::Command;
 use std::{fs, thread};
 
 use quorlock_tests::certificates::Certificates;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tests::{ports, turn};
+use rustix::process::Signal;
 
 use crate::support::{Marks, Running, outcome, quorlock_on, run_on};
 
@@ -208,12 +210,47 @@ fn secrets_come_from_pipes() {
     }
 }
 
+#[test]
+fn a_signal_ends_the_wait_for_a_password() {
+    let marks = Marks::new();
+    let pipe = marks.path("password");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut command = run_on(&["127.0.0.1:1".to_owned()], &["key", "true"]);
+    command.env("QUORLOCK_PASSWORD_FILE", &pipe);
+    let running = Running::start(command);
+    // this returns when `quorlock` has opened the pipe to read it
+    let _writer = fs::OpenOptions::new().write(true).open(&pipe).unwrap();
+    running.signal(Signal::TERM);
+    assert_eq!(running.finish().code(), 143);
+}
+
 /// The second URL would be the name of the lock, and the log would show its password.
 #[test]
 fn each_url_needs_its_option() {
     let url = "redis://:s3cret@127.0.0.1:1";
-    let ran = outcome(run_on(&[], &["-n", "--node", url, url, "key", "true"]));
-    assert_eq!(ran.code(), 64, "{}", ran.stderr);
-    assert!(ran.stderr.contains("once for each"), "{}", ran.stderr);
-    assert!(!ran.stderr.contains("s3cret"), "{}", ran.stderr);
+    for (subcommand, arguments) in [
+        ("run", &["-n", "--node", url, url, "key", "true"][..]),
+        ("status", &["--node=a", url]),
+        ("status", &["--node", url, url, url]),
+    ] {
+        let ran = outcome(quorlock_on(subcommand, &[], arguments));
+        assert_eq!(ran.code(), 64, "{}", ran.stderr);
+        assert!(ran.stderr.contains("once for each"), "{}", ran.stderr);
+        assert!(!ran.stderr.contains("s3cret"), "{}", ran.stderr);
+    }
+    let other = [
+        "--embedded=1",
+        "s3://bucket/name",
+        "true",
+        "--node",
+        url,
+        url,
+    ];
+    assert_eq!(outcome(run_on(&[], &other)).code(), 0);
 }
