@@ -227,7 +227,7 @@ pub(crate) const NODES: usize = 3;
 /// A client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Who {
-    /// The client that asks first.
+    /// The client that asks first, if both are alike.
     A,
     /// The other client.
     B,
