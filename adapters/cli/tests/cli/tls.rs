@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::Command;
 use std::{fs, thread};
 
@@ -70,6 +71,30 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
     assert_eq!(missing.matches("missing.pem").count(), 1, "{missing}");
 }
 
+/// Starts a holder with a lease of 2 s. Each of these variables names a file.
+fn hold(url: &[String], marks: &Marks, files: &[(&str, PathBuf)]) -> Running {
+    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
+    let mut command = run_on(url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
+    command
+        .current_dir(marks.directory())
+        .envs(files.iter().cloned());
+    let running = Running::start(command);
+    marks.wait_for("running");
+    running
+}
+
+/// Ends the connection of the holder, and waits for longer than its lease.
+fn disconnect(admin: &mut Connection) {
+    admin.call(&["CLIENT", "KILL", "USER", "default"]);
+    thread::sleep(Duration::from_millis(2_200));
+}
+
+fn assert_still_held(running: Running, marks: &Marks) {
+    fs::remove_file(marks.path("running")).unwrap();
+    let done = running.finish();
+    assert_eq!(done.code(), 0, "{}", done.stderr);
+}
+
 /// The certificate is replaced before its key. Then the server stops accepting the old certificate, as if it had expired.
 #[test]
 fn a_holder_reconnects_with_a_renewed_certificate() {
@@ -78,15 +103,12 @@ fn a_holder_reconnects_with_a_renewed_certificate() {
     let options = old.secure(Options::new(), port);
     let server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
     let (url, marks) = ([format!("rediss://127.0.0.1:{port}")], Marks::new());
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
-    command
-        .current_dir(marks.directory())
-        .env("QUORLOCK_CA_FILE", old.path("ca.pem"))
-        .env("QUORLOCK_CERT_FILE", old.path("client.pem"))
-        .env("QUORLOCK_KEY_FILE", old.path("client.key"));
-    let running = Running::start(command);
-    marks.wait_for("running");
+    let files = [
+        ("QUORLOCK_CA_FILE", old.path("ca.pem")),
+        ("QUORLOCK_CERT_FILE", old.path("client.pem")),
+        ("QUORLOCK_KEY_FILE", old.path("client.key")),
+    ];
+    let running = hold(&url, &marks, &files);
     let mut admin = Connection::to(&server);
     for (file, trusted) in [("client.pem", &old), ("client.key", &new)] {
         fs::write(old.path(file), new.read(file)).unwrap();
@@ -94,12 +116,9 @@ fn a_holder_reconnects_with_a_renewed_certificate() {
         let authority = marks.path(file).display().to_string();
         fs::write(&authority, trusted.read("ca.pem")).unwrap();
         admin.order(&["CONFIG", "SET", "tls-ca-cert-file", &authority]);
-        admin.call(&["CLIENT", "KILL", "USER", "default"]);
-        thread::sleep(Duration::from_millis(2_200));
+        disconnect(&mut admin);
     }
-    fs::remove_file(marks.path("running")).unwrap();
-    let done = running.finish();
-    assert_eq!(done.code(), 0, "{}", done.stderr);
+    assert_still_held(running, &marks);
 }
 
 /// The file of the authority is empty for a while. Then it names a new authority, and the server gets a certificate from that one.
@@ -111,26 +130,18 @@ fn a_holder_reconnects_after_a_change_of_the_authority() {
     let options = options.with_line("tls-auth-clients no");
     let server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
     let (url, marks) = ([format!("rediss://127.0.0.1:{port}")], Marks::new());
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
-    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
     let trusted = marks.path("trusted.pem");
     fs::write(&trusted, old.read("ca.pem")).unwrap();
-    command
-        .current_dir(marks.directory())
-        .env("QUORLOCK_CA_FILE", &trusted);
-    let running = Running::start(command);
-    marks.wait_for("running");
+    let files = [("QUORLOCK_CA_FILE", trusted.clone())];
+    let running = hold(&url, &marks, &files);
     let mut admin = Connection::to(&server);
     for (authority, own) in [(Vec::new(), &old), (new.read("ca.pem"), &new)] {
         fs::write(&trusted, authority).unwrap();
         let [pem, key] = ["server.pem", "server.key"].map(|it| own.path(it).display().to_string());
         admin.order(&["CONFIG", "SET", "tls-cert-file", &pem, "tls-key-file", &key]);
-        admin.call(&["CLIENT", "KILL", "USER", "default"]);
-        thread::sleep(Duration::from_millis(2_200));
+        disconnect(&mut admin);
     }
-    fs::remove_file(marks.path("running")).unwrap();
-    let done = running.finish();
-    assert_eq!(done.code(), 0, "{}", done.stderr);
+    assert_still_held(running, &marks);
 }
 
 #[test]
@@ -165,23 +176,15 @@ fn a_holder_reconnects_with_its_last_password() {
     );
     let file = marks.path("password");
     fs::write(&file, "s3cret").unwrap();
-    let script = "touch running; while [ -e running ]; do sleep 0.02; done";
     let url = [server.address().to_string()];
-    let mut command = run_on(&url, &["--ttl", "2s", "key", "--", "sh", "-c", script]);
-    command
-        .current_dir(marks.directory())
-        .env("QUORLOCK_PASSWORD_FILE", &file);
-    let running = Running::start(command);
-    marks.wait_for("running");
+    let files = [("QUORLOCK_PASSWORD_FILE", file.clone())];
+    let running = hold(&url, &marks, &files);
     let mut admin = Connection::to(&server);
     for spoil in [|file| fs::write(file, ""), fs::remove_file] {
         spoil(&file).unwrap();
-        admin.call(&["CLIENT", "KILL", "USER", "default"]);
-        thread::sleep(Duration::from_millis(2_200));
+        disconnect(&mut admin);
     }
-    fs::remove_file(marks.path("running")).unwrap();
-    let done = running.finish();
-    assert_eq!(done.code(), 0, "{}", done.stderr);
+    assert_still_held(running, &marks);
 }
 
 /// `--password-file <(vault read ..)` is a pipe, which can be read only once.
