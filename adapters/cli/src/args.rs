@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
 
-const STRAY_URL: &str = "the URL of a node is no name for a lock: give --node once for each URL";
+const STRAY_URL: &str = "KEY must not be the URL of a node: give --node once for each URL";
 
 /// Run programs under a lock that a quorum of Redis servers grants.
 #[derive(Debug, Parser)]

@@ -288,9 +288,9 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
                 ..
             },
             None,
-        ) if *left > args.nodes.max_ttl.as_duration() => {
+        ) if *left > 2 * args.nodes.max_ttl.as_duration() => {
             format!(
-                "{error}. That is longer than --max-ttl, so the key may be the mark of a job that is done: see `quorlock status`"
+                "{error}. That is much longer than --max-ttl, so the key may be the mark of a job that is done: see `quorlock status`"
             )
         }
         _ => error.to_string(),
