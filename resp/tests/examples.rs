@@ -3,10 +3,10 @@
 
 use core::net::SocketAddr;
 use std::env;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
 
 use bytes::BytesMut;
@@ -79,16 +79,22 @@ fn serve(mut client: TcpStream) {
     }
 }
 
-#[test]
-fn a_client_speaks_to_a_server_through_a_proxy() {
-    let server = start_server().to_string();
-    let (client, proxy) = (example("client"), example("proxy"));
-    let mut proxy = Command::new(proxy);
-    let proxy = proxy.args(["127.0.0.1:0", &server]).stdout(Stdio::piped());
+/// Starts the proxy for a server. Also returns its address, and the lines that it prints from now on.
+fn start_proxy(server: &str) -> (Running, String, Lines<BufReader<ChildStdout>>) {
+    let mut proxy = Command::new(example("proxy"));
+    let proxy = proxy.args(["127.0.0.1:0", server]).stdout(Stdio::piped());
     let mut proxy = Running(proxy.spawn().unwrap());
     let mut shown = BufReader::new(proxy.0.stdout.take().unwrap()).lines();
     let first = shown.next().unwrap().unwrap();
-    let address = first.strip_prefix("listening on ").unwrap();
+    let address = first.strip_prefix("listening on ").unwrap().to_owned();
+    (proxy, address, shown)
+}
+
+#[test]
+fn a_client_speaks_to_a_server_through_a_proxy() {
+    let server = start_server().to_string();
+    let client = example("client");
+    let (_proxy, address, mut shown) = start_proxy(&server);
 
     for (command, reply) in [
         (&["PING"][..], r#"Simple(b"PONG")"#),
@@ -99,7 +105,7 @@ fn a_client_speaks_to_a_server_through_a_proxy() {
         (&["SET"], r#"Error(b"ERR unknown command")"#),
     ] {
         let output = Command::new(&client)
-            .arg(address)
+            .arg(&address)
             .args(command)
             .output()
             .unwrap();
@@ -121,15 +127,9 @@ fn the_proxy_outlives_its_server() {
         .unwrap()
         .local_addr()
         .unwrap();
-    let mut proxy = Command::new(example("proxy"));
-    let proxy = proxy
-        .args(["127.0.0.1:0", &gone.to_string()])
-        .stdout(Stdio::piped());
-    let mut proxy = Running(proxy.spawn().unwrap());
-    let mut shown = BufReader::new(proxy.0.stdout.take().unwrap()).lines();
-    let first = shown.next().unwrap().unwrap();
+    let (_proxy, address, mut shown) = start_proxy(&gone.to_string());
     for _ in 0..2 {
-        let _client = TcpStream::connect(first.strip_prefix("listening on ").unwrap()).unwrap();
+        let _client = TcpStream::connect(&address).unwrap();
         assert!(shown.next().unwrap().unwrap().contains("can't be served"));
     }
 }

@@ -36,3 +36,12 @@ pub mod servers;
 pub mod skew;
 pub mod stats;
 pub mod turn;
+
+/// Makes a named pipe. A program that reads it blocks until the test writes to it.
+///
+/// # Panics
+/// `mkfifo` has failed.
+pub fn make_pipe(path: &std::path::Path) {
+    let made = std::process::Command::new("mkfifo").arg(path).status();
+    assert!(made.is_ok_and(|it| it.success()), "{}", path.display());
+}

@@ -108,7 +108,7 @@ fn the_example_in_c_logs_in() {
 fn the_example_in_c_does_not_write_after_a_slow_read() {
     let directory = tempfile::tempdir().unwrap();
     let (file, servers) = (directory.path().join("counter"), servers(1));
-    make_pipe(&file);
+    quorlock_tests::make_pipe(&file);
     let work = Work {
         file: &file,
         times: 1,
@@ -139,11 +139,6 @@ fn start(program: &Path, work: &Work<'_>) -> Child {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
-}
-
-/// Makes a named pipe. A program that reads it blocks until the test writes to it.
-fn make_pipe(path: &Path) {
-    assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
 }
 
 /// Servers with a long uptime, so that clients with default settings let them vote.
@@ -427,7 +422,7 @@ fn a_request_fails_if_its_key_was_deleted_or_its_file_is_damaged() {
     let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
     let (port, directory) = (ports::free(), tempfile::tempdir().unwrap());
     let file = directory.path().join("a");
-    make_pipe(&file);
+    quorlock_tests::make_pipe(&file);
     let mut command = Command::new(example("service"));
     command.arg(port.to_string()).arg(directory.path());
     let mut replica = command.arg(server.url()).spawn().unwrap();

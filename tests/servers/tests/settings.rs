@@ -219,6 +219,11 @@ impl Runtime for SlowNames {
     }
 }
 
+fn with_slow_names(lookup: Duration) -> Builder {
+    let names = SlowNames(TokioRuntime::on_own_thread().unwrap(), lookup);
+    Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off)
+}
+
 /// By default, both the client and glibc wait for 5 s.
 #[test]
 fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
@@ -227,11 +232,7 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
         connect_timeout: Duration::from_millis(300),
         ..Timing::DEFAULT
     };
-    let names = SlowNames(
-        TokioRuntime::on_own_thread().unwrap(),
-        Duration::from_secs(1),
-    );
-    let builder = Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off);
+    let builder = with_slow_names(Duration::from_secs(1));
     let client = builder.timing(timing).nodes([server.url()]).unwrap();
     block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
 }
@@ -242,11 +243,7 @@ fn a_lookup_may_take_longer_than_the_wait_for_a_sentinel() {
     let server = Server::start(&Options::new());
     let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", server.port());
     let sentinel = Server::start_young(&Options::new().into_sentinel().with_line(monitor));
-    let names = SlowNames(
-        TokioRuntime::on_own_thread().unwrap(),
-        Duration::from_millis(5_100),
-    );
-    let builder = Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off);
+    let builder = with_slow_names(Duration::from_millis(5_100));
     let url = format!("redis+sentinel://{}/orders", sentinel.address());
     let client = builder.nodes([url]).unwrap().build().unwrap();
     block_on(client.ready(PATIENCE)).unwrap();

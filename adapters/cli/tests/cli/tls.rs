@@ -3,13 +3,12 @@
 use core::time::Duration;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::process::Command;
 use std::{fs, thread};
 
 use quorlock_tests::certificates::Certificates;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Make, Options, Server};
-use quorlock_tests::{ports, turn};
+use quorlock_tests::{make_pipe, ports, turn};
 use rustix::process::Signal;
 
 use crate::support::{Marks, Running, outcome, quorlock_on, run_on};
@@ -217,13 +216,7 @@ fn secrets_come_from_pipes() {
 fn a_signal_ends_the_wait_for_a_password() {
     let marks = Marks::new();
     let pipe = marks.path("password");
-    assert!(
-        Command::new("mkfifo")
-            .arg(&pipe)
-            .status()
-            .unwrap()
-            .success()
-    );
+    make_pipe(&pipe);
     let mut command = run_on(&["127.0.0.1:1".to_owned()], &["key", "true"]);
     command.env("QUORLOCK_PASSWORD_FILE", &pipe);
     let running = Running::start(command);
