@@ -425,6 +425,13 @@ mod tests {
         }
     }
 
+    /// The shards would become one group, and its quorum would not exclude the clients that have them apart.
+    #[test]
+    fn a_comma_does_not_separate_shards() {
+        let error = "a=redis://x,b=redis://y".parse::<NodeGroup>().unwrap_err();
+        assert!(error.contains("put a space"), "{error}");
+    }
+
     #[test]
     fn a_name_is_given_once() {
         let twice = ["a=redis://x", "b=redis://y", "a=redis://z"].map(str::to_owned);
