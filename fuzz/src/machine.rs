@@ -175,12 +175,13 @@ impl Run {
             State::Connecting => (NodeState::Connecting, false),
             State::Down => (NodeState::Down(Problem::Silent), false),
             State::Ready(uptime) => {
+                let is_plain = uptime >= 128;
                 let facts = ServerInfo {
                     run_id: RunId::new(&[b'a' + place as u8; 40]),
                     uptime: Some(Duration::from_secs(uptime.into())),
-                    can_kill: uptime >= 128,
-                    can_raise_scores: uptime >= 128,
-                    clock: (uptime >= 128).then_some(ClockSample {
+                    can_kill: is_plain,
+                    can_raise_scores: is_plain,
+                    clock: is_plain.then_some(ClockSample {
                         asked: self.now,
                         heard: self.now,
                         server_us: 1_800_000_000_000_000 + self.now.as_nanos() / 1_000,

@@ -33,6 +33,9 @@ const TIME_TO_KILL: Duration = Duration::from_micros(500);
 /// How long before the deadline the keeper counts the processes.
 const COUNT_BEFORE: Duration = Duration::from_secs(1);
 
+/// The keeper waits for an answer of the witness only if the deadline is at least this far away.
+const ASK_BEFORE: Duration = Duration::from_secs(1);
+
 /// The first pause between two attempts to kill all processes. Later pauses are longer.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 
@@ -277,8 +280,7 @@ impl Supervision {
 
     /// After `kill %1`, the command may die before `quorlock` reports the signal. The witness knows whether all steps have got it.
     fn ask_who_got_term(&mut self) {
-        // the keeper must not wait for an answer shortly before the deadline
-        let has_time = Moment::now() < self.deadline.kill.before(COUNT_BEFORE);
+        let has_time = Moment::now() < self.deadline.kill.before(ASK_BEFORE);
         if has_time
             && self
                 .witness
