@@ -310,13 +310,13 @@ impl Nodes {
         }
     }
 
-    /// The risky setting of a connected node, if any.
+    /// The riskiest setting of a connected node, if any.
     pub(crate) fn warning(&self, config: &Config, node: NodeId) -> Option<Warning> {
         let info = self.info(node)?;
-        if !info.can_kill {
-            return Some(Warning::CannotKill);
+        if info.in_cluster && config.cluster.is_none() {
+            return Some(Warning::InCluster);
         }
-        (info.in_cluster && config.cluster.is_none()).then_some(Warning::InCluster)
+        (!info.can_kill).then_some(Warning::CannotKill)
     }
 
     /// The nodes of this set that can grant a lock without a script. The token must not be too far ahead of their clocks: a

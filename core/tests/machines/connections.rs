@@ -511,7 +511,13 @@ fn a_server_that_fails_after_the_handshake_is_tried_less_and_less_often() {
 fn a_node_where_kill_is_forbidden_is_used_with_caution() {
     let answers = info(RUN);
     let forbidden = answers.replace(":0\r\n-NOSCRIPT", "-NOPERM kill\r\n-NOSCRIPT");
-    for (answers, caution) in [(answers, None), (forbidden, Some(Warning::CannotKill))] {
+    // a wrong configuration matters more than a missing right
+    let in_cluster = forbidden.replace("redis_version:7.0.15", "redis_mode:cluster\r\n");
+    for (answers, caution) in [
+        (answers, None),
+        (forbidden, Some(Warning::CannotKill)),
+        (in_cluster, Some(Warning::InCluster)),
+    ] {
         let mut wire = Wire::new(config(1));
         wire.connect();
         wire.sent();
