@@ -31,6 +31,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
     let groups = NodeGroup::all(&args.ask.nodes)?;
     block_on(async {
         let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
+        // shards may share their servers, and then each of them finds the same lock
+        let mut listed = BTreeSet::new();
         for group in groups {
             let mut observer = Observer::start(&args.ask, &group).await?;
             let pattern = args.pattern.as_bytes();
@@ -77,7 +79,10 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                 let locks = held.iter().map(|(_, status)| status);
                 observer.find_holders(locks).await;
                 for (key, status) in held {
-                    lines.push(observer.line(key.clone(), &status));
+                    let line = observer.line(key.clone(), &status);
+                    if listed.insert((key.clone(), line.holding.state())) {
+                        lines.push(line);
+                    }
                 }
             }
         }

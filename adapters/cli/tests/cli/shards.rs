@@ -91,6 +91,21 @@ fn the_environment_names_them_too() {
     assert!(both.stderr.contains("are both set"), "{}", both.stderr);
 }
 
+#[test]
+fn list_shows_a_lock_once_if_two_shards_share_its_server() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let ask = |arguments: &[&str]| {
+        let mut command = quorlock();
+        let shards = format!("a={0} b={0}", fleet[0].url());
+        command.env("QUORLOCK_SHARDS", shards).args(arguments);
+        outcome(command)
+    };
+    assert_eq!(ask(&["run", "--every", "1h", "job", "true"]).code(), 0);
+    let list = ask(&["list"]);
+    assert_eq!(list.stdout.lines().count(), 1, "{}", list.stdout);
+}
+
 /// If a user forgets the name, a `=` in the URL must not make a name or a host of the password.
 #[test]
 fn what_is_no_shard_is_not_repeated() {
