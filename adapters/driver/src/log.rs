@@ -1,7 +1,7 @@
 //! Log lines about locks and nodes. They never contain passwords.
 
 use quorlock_core::{Event, NodeSet, Problem, event::Verdict};
-use tracing::{debug, info, warn};
+use tracing::{debug, field::display, info, warn};
 
 use crate::lock_state::LockState;
 use crate::nodes::{NodeNames, name_of, named};
@@ -19,26 +19,27 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         let errors: Vec<_> = errors
             .map(|(node, error)| format!("{node}: {error}"))
             .collect();
-        errors.join("; ")
+        (!errors.is_empty()).then(|| display(errors.join("; ")))
     };
-    let list = |set: NodeSet| NodeNames::new(set, names);
+    // the log leaves out a field that is `None`
+    let list = |set: NodeSet| (!set.is_empty()).then(|| display(NodeNames::new(set, names)));
     match event {
         Event::Acquired(it) => debug!(
-            key = %key(), owner = %it.owner, granted = %list(it.granted), rounds = it.rounds,
+            key = %key(), owner = %it.owner, granted = list(it.granted), rounds = it.rounds,
             waited = ?it.waited, "lock acquired"
         ),
         Event::AcquireFailed(it) => {
             debug!(key = %key(), reason = ?it.reason, "lock not acquired");
         }
         Event::Extended(it) => {
-            debug!(key = %key(), renewed = %list(it.extended), repaired = %list(it.repaired), "lease renewed");
+            debug!(key = %key(), renewed = list(it.extended), repaired = list(it.repaired), "lease renewed");
         }
         Event::ExtendFailed(it) if it.in_a_row > 1 => {
-            debug!(key = %key(), failed = %list(it.failed), errors = %errors(), "lease still not renewed");
+            debug!(key = %key(), failed = list(it.failed), errors = errors(), "lease still not renewed");
         }
         Event::ExtendFailed(it) => warn!(
-            key = %key(), missing = %list(it.missing), held_by_other = %list(it.held_by_other),
-            failed = %list(it.failed), errors = %errors(), "lease not renewed; the lock is held until the log says `lock lost`"
+            key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
+            failed = list(it.failed), errors = errors(), "lease not renewed; the lock is held until the log says `lock lost`"
         ),
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
         Event::Lost(it) => warn!(key = %key(), cause = ?it.cause, "lock lost"),
@@ -46,7 +47,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             Verdict::Verified => debug!(key = %key(), "lock released"),
             Verdict::Unverified { .. } => {
                 info!(
-                    key = %key(), unknown = %list(it.report.unknown), errors = %errors(),
+                    key = %key(), unknown = list(it.report.unknown), errors = errors(),
                     "release not confirmed by a quorum yet"
                 );
             }
@@ -66,7 +67,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             }
         }
         Event::Closed(it) => {
-            debug!(unconfirmed = %list(it.unconfirmed), "client closed");
+            debug!(unconfirmed = list(it.unconfirmed), "client closed");
         }
     }
 }

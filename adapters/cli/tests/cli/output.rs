@@ -163,6 +163,8 @@ fn each_outage_gives_one_warning_about_renewals() {
         .filter(|it| it.contains("lease not renewed"));
     let has_reason: Vec<_> = warnings.map(|it| it.contains("NOREPLICAS")).collect();
     assert_eq!(has_reason, [true, true], "{}", outcome.stderr);
+    // the log leaves out the groups of nodes that are empty
+    assert!(!outcome.stderr.contains("=none"), "{}", outcome.stderr);
 }
 
 #[test]
