@@ -247,9 +247,7 @@ fn text(value: Value<'_>) -> Option<&str> {
 }
 
 fn endpoint(host: Option<&str>, port: Option<&str>) -> Option<Endpoint> {
-    let host = host.filter(|host| !host.is_empty())?;
-    let port = port?.parse().ok().filter(|port| *port != 0)?;
-    Some(Endpoint::new(host, port))
+    Endpoint::checked(host?, port?.parse().ok()?)
 }
 
 #[cfg(test)]

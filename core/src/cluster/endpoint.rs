@@ -28,7 +28,13 @@ impl Endpoint {
             "" | "?" => &asked.host,
             name => name,
         };
-        (port != 0).then(|| Self::new(host, port))
+        Self::checked(host, port)
+    }
+
+    /// The endpoint that a server has named, if it can be one. Its host goes into logs and terminals.
+    pub(crate) fn checked(host: &str, port: u16) -> Option<Self> {
+        let is_host = !host.is_empty() && !host.contains(char::is_control);
+        (is_host && port != 0).then(|| Self::new(host, port))
     }
 }
 

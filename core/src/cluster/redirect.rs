@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_leads_nowhere_is_no_redirect() {
-        let table: [&[u8]; 11] = [
+        let table: [&[u8]; 12] = [
             b"",
             b"MOVED",
             b"MOVED 5",
@@ -111,6 +111,7 @@ mod tests {
             b"MOVED 5 127.0.0.1:0",
             b"MOVED 5 127.0.0.1:65536",
             b"MOVED 5 \xff:7000",
+            b"MOVED 5 \x1b[2J:7000",
             b"MOVEDX 5 127.0.0.1:7000",
             b"TRYAGAIN Multiple keys request during rehashing of slot",
         ];

@@ -13,7 +13,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -29,7 +29,7 @@ use crate::wire::key_names::COUNTERS;
 use crate::wire::replication::Replication;
 use crate::wire::reply::integer;
 use crate::wire::script;
-use crate::wire::server_error::{ErrorKind, ServerError};
+use crate::wire::server_error::{ErrorKind, ServerError, printable};
 
 /// A command of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,7 +168,7 @@ impl Handshake {
             (HandshakeStep::ClientId, None) => self.identity.client_id = integer(reply),
             (HandshakeStep::InfoMemory, None) if !config.accept_eviction => {
                 if let Some(policy) = eviction(info) {
-                    return HandshakeProgress::Evicts(String::from_utf8_lossy(policy).into());
+                    return HandshakeProgress::Evicts(printable(policy));
                 }
             }
             (HandshakeStep::InfoServer, None) => {

@@ -78,6 +78,13 @@ const TEXTS: [(&str, ErrorKind); 11] = [
     ("without any password configured", ErrorKind::Permanent),
 ];
 
+/// Turns the words of a server into one short line without control characters, for logs and terminals.
+pub(crate) fn printable(words: &[u8]) -> Box<str> {
+    let text = String::from_utf8_lossy(words.get(..MESSAGE_MAX).unwrap_or(words));
+    let clean = |c: char| if c.is_control() { '\u{fffd}' } else { c };
+    text.chars().map(clean).collect()
+}
+
 impl ServerError {
     /// Reads the line of an error, without its leading `-`.
     #[must_use]
@@ -86,10 +93,7 @@ impl ServerError {
         let line = arguments.and_then(|at| line.get(..at)).unwrap_or(line);
         // a new error of a future server costs a vote, but does not stop the client
         let kind = classify(line).unwrap_or(ErrorKind::Transient);
-        let text = String::from_utf8_lossy(line.get(..MESSAGE_MAX).unwrap_or(line));
-        // one line without control characters, because the text goes into logs and terminals
-        let clean = |c: char| if c.is_control() { '\u{fffd}' } else { c };
-        let message = text.chars().map(clean).collect();
+        let message = printable(line);
         Self { kind, message }
     }
 

@@ -43,6 +43,12 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
         (info(RUN), false, None),
         (evicting(1), false, Some(evicts)),
         (evicting(1), true, None),
+        // the policy goes into logs and terminals
+        (
+            evicting(1).replace("-lru", "\x1b[2J"),
+            false,
+            Some(Problem::Evicts("volatile\u{fffd}[2J".into())),
+        ),
         // without a memory limit the server evicts no keys
         (evicting(0), false, None),
     ] {
