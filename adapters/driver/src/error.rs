@@ -192,6 +192,16 @@ pub enum LostCause {
     Released,
 }
 
+impl LostCause {
+    /// Whether the lock has ended against the will of the program.
+    pub(crate) const fn is_loss(self) -> bool {
+        match self {
+            Self::ClockWentBack | Self::Expired | Self::KeyMissing | Self::Overtaken => true,
+            Self::Abandoned | Self::Closed | Self::Released => false,
+        }
+    }
+}
+
 impl fmt::Display for LostCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

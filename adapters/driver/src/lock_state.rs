@@ -29,6 +29,8 @@ pub(crate) struct LockProgress {
     longest_notice_ms: u16,
     /// Why the lock has ended, perhaps before it was granted.
     ended: Option<LostCause>,
+    /// The loss of the lock is in the log and the metrics.
+    is_loss_reported: bool,
     /// The number of renewals that succeeded.
     pub(crate) extended: u64,
     /// Boxed, because most locks have none.
@@ -54,6 +56,7 @@ impl LockState {
             ttl,
             longest_notice_ms: 0,
             ended: None,
+            is_loss_reported: false,
             extended: 0,
             failures: None,
         });
@@ -76,6 +79,22 @@ impl LockState {
     /// Like [`end`](Self::end), but wakes the waiting tasks itself. The caller must not hold a mutex.
     pub(crate) fn end_and_wake(&self, cause: LostCause) {
         self.progress.change(|progress| progress.end(cause));
+    }
+
+    /// Why the lock was lost. Only the first call after the loss returns it.
+    pub(crate) fn take_loss(&self) -> Option<LostCause> {
+        let unreported = |it: &LockProgress| {
+            it.ended
+                .filter(|cause| cause.is_loss() && !it.is_loss_reported)
+        };
+        let mut loss = self.read(unreported);
+        if loss.is_some() {
+            self.progress.change(|progress| {
+                loss = unreported(progress);
+                progress.is_loss_reported = true;
+            });
+        }
+        loss
     }
 }
 

@@ -5,11 +5,20 @@ use tracing::{debug, field::display, info, warn};
 
 use crate::lock_state::LockState;
 use crate::nodes::{NodeNames, name_of, named};
-use crate::shared::AllNames;
+use crate::shared::{AllNames, ClientState};
 
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
 const NODES: &str = "quorlock_driver::nodes";
+
+/// Logs and counts the loss of a lock, once. The core reports a loss when the validity ends. But the holder is told a little
+/// earlier and may drop its guard at once, so that drop calls this too.
+pub(crate) fn loss(client: &ClientState, state: &LockState) {
+    if let Some(cause) = state.take_loss() {
+        client.lock().metrics.lost += 1;
+        warn!(key = %state.keys, ?cause, "lock lost");
+    }
+}
 
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {
     let key = || state.map_or_else(String::new, |state| state.keys.to_string());
@@ -42,7 +51,8 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             failed = list(it.failed), errors = errors(), "lease not renewed; the lock is held until the log says `lock lost`"
         ),
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
-        Event::Lost(it) => warn!(key = %key(), cause = ?it.cause, "lock lost"),
+        // see `loss`
+        Event::Lost(_) => {}
         Event::Released(it) => match it.verdict {
             Verdict::Verified => debug!(key = %key(), "lock released"),
             Verdict::Unverified { .. } => {

@@ -22,19 +22,19 @@ pub struct Metrics {
     pub waited: Duration,
     /// Requests that failed because another client had the lock, including the tries of waiting semaphores.
     pub contended: u64,
-    /// Requests that failed for another reason.
+    /// Requests that failed for another reason. Requests that the caller drops do not count.
     pub failed: u64,
     /// Renewals that succeeded.
     pub renewed: u64,
     /// Renewals that failed. The lock was still held.
     pub renewals_failed: u64,
-    /// Locks that were lost before their release.
+    /// Locks that the client knew to be lost before their release.
     pub lost: u64,
     /// Releases that a quorum has confirmed. Guards that are dropped do not count.
     pub released: u64,
     /// Releases that too few nodes have confirmed in time.
     pub unverified: u64,
-    /// Releases of locks that were lost before.
+    /// Releases of locks that were lost before. Such a lock also counts as `lost`, unless only its release has shown the loss.
     pub expired: u64,
 }
 
@@ -54,13 +54,13 @@ impl Metrics {
             },
             Event::Extended(_) => self.renewed += 1,
             Event::ExtendFailed(_) => self.renewals_failed += 1,
-            Event::Lost(_) => self.lost += 1,
             Event::Released(released) => match released.verdict {
                 Verdict::Verified => self.released += 1,
                 Verdict::Unverified { .. } => self.unverified += 1,
                 Verdict::ExpiredEarlier => self.expired += 1,
             },
-            Event::Closed(_) | Event::Inspected(_) | Event::Node(_) => {}
+            // `log::loss` counts the losses
+            Event::Closed(_) | Event::Inspected(_) | Event::Lost(_) | Event::Node(_) => {}
         }
     }
 }

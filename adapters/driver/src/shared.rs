@@ -219,7 +219,10 @@ impl ClientState {
                     }
                     shared.locks.insert(lock, state);
                 }
-                Err(error) => self.outcomes.put(&state, Outcome::Invalid(error), wakers),
+                Err(error) => {
+                    shared.metrics.failed += 1;
+                    self.outcomes.put(&state, Outcome::Invalid(error), wakers);
+                }
             },
             // an error means that the client was closed in the meantime, which released the lock
             Submission::Release(lock) => _ = shared.core.release(now, lock),

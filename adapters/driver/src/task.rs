@@ -287,6 +287,8 @@ impl Driver {
                 self.client.set_closed(closed);
             } else if let Event::Node(_) = event {
                 self.client.node_changes.change(|nodes| nodes.count += 1);
+            } else if let (Event::Lost(_), Some(state)) = (event, state) {
+                log::loss(&self.client, &state);
             }
         }
     }

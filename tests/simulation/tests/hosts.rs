@@ -1047,6 +1047,39 @@ fn other_tasks_learn_of_a_release_before_it_is_sent() {
     }
 }
 
+/// `lost` is ready shortly before the lease ends, so the guard may be gone before the core reports the loss.
+#[test]
+fn each_loss_is_counted_once() {
+    for keeps_guard in [Duration::ZERO, INTERVAL] {
+        let world = Hosts::new(1, 0);
+        let client = world.builder().build().unwrap();
+        world.clone().run(async move {
+            drop(client.lock("other").acquire().await.unwrap());
+            let guard = client.lock("key").acquire().await.unwrap();
+            world.freeze(0, INTERVAL * 2);
+            guard.lost().await;
+            if !keeps_guard.is_zero() {
+                world.sleep(keeps_guard).await;
+                assert_eq!(client.metrics().lost, 1);
+            }
+            drop(guard);
+            world.sleep(INTERVAL).await;
+            assert_eq!(client.metrics().lost, 1);
+        });
+    }
+}
+
+#[test]
+fn a_request_that_the_client_refuses_counts_as_failed() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    world.run(async move {
+        client.close(INTERVAL).await;
+        assert!(client.lock("key").acquire().await.is_err());
+        assert_eq!(client.metrics().failed, 1);
+    });
+}
+
 /// The node answers in time, but the caller's task runs again only after the lease.
 #[test]
 fn a_caller_that_wakes_late_still_learns_that_the_key_was_deleted() {
