@@ -68,6 +68,8 @@ pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     format!(
         "Pairs of acquire and release per second with {most} tasks, and their ratio to rslock:\n\n```text\n{}```\n\n\
          Pairs of acquire and release per second; from the second subject on, over the raw loop:\n\n{}\n\
+         \"With our commands\" sends those of a single lock for each task. Under load, quorlock combines the commands of many \
+         locks, so it can be faster.\n\n\
          Processor time of a pair in microseconds, client + all servers:\n\n{}",
         charts.join("\n"),
         table(&heads, &rates),

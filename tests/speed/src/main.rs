@@ -87,6 +87,7 @@ struct Effort {
     span: Duration,
 }
 
+// The numbers of rounds are odd, so that each figure has a median.
 const LONG: Effort = Effort {
     nodes: &[1, 3, 5],
     tasks: &[1, 64, 1024],
@@ -98,8 +99,8 @@ const LONG: Effort = Effort {
 const SHORT: Effort = Effort {
     nodes: &[1, 5],
     tasks: &[1024],
-    rounds: 2,
-    busy_rounds: 2,
+    rounds: 3,
+    busy_rounds: 3,
     span: Duration::from_millis(150),
 };
 

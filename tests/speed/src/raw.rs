@@ -1,4 +1,4 @@
-//! What the servers can do: a loop that sends commands for many tasks and knows nothing of locks.
+//! The baseline: a loop that sends commands for many tasks and knows nothing of locks.
 //!
 //! Each node has a thread and a connection. All commands of a cycle are written once, in the order in which the tasks send
 //! them: in its first half every other task takes its lock while the others release theirs, in its second half it is the other way
@@ -99,7 +99,7 @@ pub(crate) fn round_trips_by_thread(
     took
 }
 
-/// Reads the answer of each node to a command. Calls `on_majority` when a majority has answered.
+/// Reads the answer of each node to a command. Calls `on_majority` when the first nodes of the list, a majority, have answered.
 fn hear(lanes: &mut [Lane], command: usize, mut on_majority: impl FnMut()) {
     let majority = lanes.len() / 2;
     for (place, lane) in lanes.iter_mut().enumerate() {

@@ -88,8 +88,8 @@ pub(crate) fn wait(subject: Subject, urls: &[String]) {
     }
 }
 
-/// The least that a wake-up takes on this machine: one thread publishes a message, and the other one, which waits for it, sends a
-/// command. A majority of the nodes has to answer.
+/// A wake-up without any lock logic: one thread publishes a message, and the other one, which waits for it, sends a
+/// command. It waits for a majority of the nodes each time. That is always the first nodes of the list, not the fastest ones.
 fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
     let connect = || nodes.iter().map(Connection::to).collect::<Vec<_>>();
     let (mut holder, mut listener, mut waiter) = (connect(), connect(), connect());
@@ -104,8 +104,13 @@ fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
         released
     };
     let answer = || {
-        hear(&mut listener);
-        ask(&mut waiter, &["SET", "raw wake", "owner", "PX", "1000"])
+        let (majority, others) = listener.split_at_mut(nodes.len() / 2 + 1);
+        hear(majority);
+        let granted = ask(&mut waiter, &["SET", "raw wake", "owner", "PX", "1000"]);
+        for node in others {
+            node.receive().expect("a message");
+        }
+        granted
     };
     take_turns(span, publish, answer)
 }
