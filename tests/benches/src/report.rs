@@ -82,13 +82,20 @@ pub(crate) fn counts(counted: &Counted) -> String {
         let mut deliveries = Delivery::ALL.into_iter();
         deliveries.find_map(|it| counted.get(&[name, stream.name(), it.name()]))
     };
-    let note = "Borrowed replies with the stream in memory, the others in reads of 16 KiB, copying them included.\n\n";
+    let in_memory = READERS
+        .iter()
+        .filter(|it| it.usual_delivery() == Delivery::Slice);
+    let in_memory: Vec<_> = in_memory.map(|it| it.name).collect();
+    let note = format!(
+        "These readers have the stream in memory: {}. The others get it in reads of 16 KiB, and the copying counts.\n\n",
+        in_memory.join(", ")
+    );
     let instructions =
         streams(|name, stream| Some(format!("{:.0}", usual(name, stream)?.instructions)));
     let allocations =
         streams(|name, stream| Some(format!("{:.2}", usual(name, stream)?.allocations)));
     [
-        section("Instructions per reply", &(note.to_owned() + &instructions)),
+        section("Instructions per reply", &(note + &instructions)),
         section("Allocations per reply", &allocations),
         section(
             "Instructions per command",
