@@ -5,6 +5,7 @@
 //! SENTINEL MASTER NAME ───────────────────> .., config-epoch, epoch, ..
 //! SENTINEL get-master-addr-by-name NAME ──> host, port
 //! SUBSCRIBE +switch-master ───────────────> NAME old-host old-port new-host new-port
+//! SUBSCRIBE +promoted-slave ──────────────> slave label new-host new-port @ NAME old-host old-port
 //! ```
 //!
 //! The client sends all of this at once, so that it can't miss a change in between. It uses RESP2, which every sentinel speaks.
@@ -23,7 +24,11 @@ use crate::config::Credentials;
 use crate::wire::server_error::ServerError;
 
 /// The channel on which a sentinel announces a new primary.
-const SWITCHES: &[u8] = b"+switch-master";
+const SWITCHES: &str = "+switch-master";
+
+/// The sentinel that leads a failover uses this channel as soon as it names the new primary. It uses [`SWITCHES`] only when the
+/// other replicas follow, which may take minutes.
+const PROMOTIONS: &str = "+promoted-slave";
 
 /// The longest answer of a sentinel has about 25 fields.
 const LIMITS: DecodeLimits = DecodeLimits {
@@ -60,6 +65,7 @@ pub struct Sentinel {
     named: Option<Endpoint>,
     epoch: Option<u64>,
     refusal: Option<ServerError>,
+    reports_changes: bool,
 }
 
 /// The primary that a sentinel names.
@@ -111,6 +117,7 @@ impl Sentinel {
             named: None,
             epoch: None,
             refusal: None,
+            reports_changes: true,
         }
     }
 
@@ -131,7 +138,16 @@ impl Sentinel {
         // the epoch comes first, so that the address is never older than its epoch
         encode::command(out, &[b"SENTINEL", b"MASTER", name]);
         encode::command(out, &[b"SENTINEL", b"get-master-addr-by-name", name]);
-        encode::command(out, &[b"SUBSCRIBE", SWITCHES]);
+        // two commands, because the user may have the right to one channel only
+        for channel in [SWITCHES, PROMOTIONS] {
+            encode::command(out, &[b"SUBSCRIBE", channel.as_bytes()]);
+        }
+    }
+
+    /// False if the sentinel has refused a subscription. Then ask it often, each time on a new connection.
+    #[must_use]
+    pub const fn reports_changes(&self) -> bool {
+        self.reports_changes
     }
 
     /// The error with which the sentinel has answered the first question, until it names a primary. If the connection ends
@@ -160,6 +176,10 @@ impl Sentinel {
                     None
                 }
                 (SentinelQuestion::Address, reply) => Some(address(&self.name, reply)?),
+                (SentinelQuestion::Subscription, Value::Error(_)) => {
+                    self.reports_changes = false;
+                    None
+                }
                 (SentinelQuestion::Subscription, reply) => switched(&self.name, reply)?,
             };
             self.expected = match self.expected {
@@ -207,23 +227,22 @@ fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
 
 /// Reads a message. Returns the new address, if it is about this primary.
 fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelError> {
-    // The user may not subscribe. Then the new address is only found by asking again.
-    if let Value::Error(_) = reply {
-        return Ok(None);
-    }
     let mut items = items(reply)?;
     if items.next().and_then(text) != Some("message") {
         return Ok(None);
     }
-    let message = items.nth(1).and_then(text);
+    // the positions of the name and of the new host; the port follows the host
+    let (name_at, host_at) = match items.next().and_then(text) {
+        Some(PROMOTIONS) => (5, 2),
+        _ => (0, 3),
+    };
+    let message = items.next().and_then(text);
     let message = message.ok_or(SentinelError::Unexpected)?;
-    let mut words = message.split(' ');
-    if words.next() != Some(name) {
+    let word = |at| message.split(' ').nth(at);
+    if word(name_at) != Some(name) {
         return Ok(None);
     }
-    // the new address comes after the old one
-    let (host, port) = (words.nth(2), words.next());
-    let endpoint = endpoint(host, port);
+    let endpoint = endpoint(word(host_at), word(host_at + 1));
     endpoint.map(Some).ok_or(SentinelError::Unexpected)
 }
 
@@ -302,7 +321,11 @@ mod tests {
         let epoch = "*3\r\n$8\r\nSENTINEL\r\n$6\r\nMASTER\r\n$6\r\norders\r\n";
         let asked = "*3\r\n$8\r\nSENTINEL\r\n$23\r\nget-master-addr-by-name\r\n$6\r\norders\r\n";
         let subscribed = "*2\r\n$9\r\nSUBSCRIBE\r\n$14\r\n+switch-master\r\n";
-        assert_eq!(out, [epoch, asked, subscribed].concat().as_bytes());
+        let promoted = "*2\r\n$9\r\nSUBSCRIBE\r\n$15\r\n+promoted-slave\r\n";
+        assert_eq!(
+            out,
+            [epoch, asked, subscribed, promoted].concat().as_bytes()
+        );
     }
 
     #[test]
@@ -318,6 +341,11 @@ mod tests {
         let again = message("orders 127.0.0.1 7003 127.0.0.1 7004");
         let both = [ours, again].concat();
         assert_eq!(receive(&mut sentinel, &both), at(7004), "as said last");
+        for (name, expected) in [("invoices", Ok(None)), ("orders", at(7005))] {
+            let text = alloc::format!("slave r 127.0.0.1 7005 @ {name} 127.0.0.1 7004");
+            let promoted = message(&text).replace("14\r\n+switch-master", "15\r\n+promoted-slave");
+            assert_eq!(receive(&mut sentinel, &promoted), expected);
+        }
     }
 
     #[test]

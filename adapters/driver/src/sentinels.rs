@@ -307,8 +307,7 @@ impl SentinelListener {
     async fn next(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
-            let message = poll_fn(|cx| connection.poll_said(cx));
-            self.must_pause = match within(&*runtime, QUIET, message).await.flatten() {
+            self.must_pause = match connection.message(&*runtime).await {
                 Ok(named) => named.endpoint == former,
                 Err(error) => error.kind() != io::ErrorKind::TimedOut,
             };
@@ -369,6 +368,17 @@ impl SentinelListener {
 }
 
 impl SentinelConnection {
+    /// Waits for a message about a failover. Times out after [`QUIET`], or after [`PAUSE`] if the user may not subscribe.
+    async fn message(&mut self, runtime: &dyn Runtime) -> io::Result<NamedPrimary> {
+        match within(runtime, PAUSE, poll_fn(|cx| self.poll_said(cx))).await {
+            Err(_) if self.sentinel.reports_changes() => {
+                let rest = QUIET.saturating_sub(PAUSE);
+                within(runtime, rest, poll_fn(|cx| self.poll_said(cx))).await?
+            }
+            said => said?,
+        }
+    }
+
     /// Reads until the sentinel has named the address of the primary.
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<NamedPrimary>> {
         let mut chunk = [0; CHUNK];

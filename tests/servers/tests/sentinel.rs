@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Options, Sentinels, Server};
@@ -19,6 +20,7 @@ on_each_make!(
     a_client_follows_when_the_primary_dies,
     a_primary_that_is_silent_is_left_when_it_is_replaced,
     a_sentinel_that_has_missed_a_failover_is_outvoted,
+    a_client_follows_a_failover_that_a_frozen_replica_holds_up,
 );
 
 const KEY: &str = "key";
@@ -103,6 +105,47 @@ fn a_sentinel_that_has_missed_a_failover_is_outvoted(plain: &Options) {
     assert_eq!(keys(&old), [KEY]);
     fresh.resume();
     assert_eq!(smol::block_on(guard.lost()).cause, LostCause::KeyMissing);
+}
+
+/// The sentinel names the new primary to new clients at once. But it sends `+switch-master` only when all replicas follow.
+fn a_client_follows_a_failover_that_a_frozen_replica_holds_up(plain: &Options) {
+    follows_a_slow_failover(plain, "allchannels");
+}
+
+#[test]
+fn a_client_that_may_not_subscribe_follows_a_failover_soon() {
+    follows_a_slow_failover(&Options::new(), "resetchannels");
+}
+
+/// `channels`: the right of the client on the only sentinel.
+fn follows_a_slow_failover(plain: &Options, channels: &str) {
+    let _turn = turn::take();
+    let [old, new] = [(); 2].map(|()| Server::start(plain));
+    let frozen = Server::start(&plain.clone().with_line("replica-priority 0"));
+    new.follow(&old);
+    frozen.follow(&old);
+    let sentinel = sentinel_of(&old, 1, plain);
+    let mut admin = Connection::to(&sentinel);
+    admin.order(&["ACL", "SETUSER", "default", channels]);
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    wait_until("the sentinel knows both replicas", || {
+        let replicas = admin.call(&["SENTINEL", "REPLICAS", "orders"]);
+        let replicas = String::from_utf8_lossy(replicas.bytes()).into_owned();
+        replicas.matches("\r\nok\r\n").count() == 2
+    });
+    assert!(locks_on(&client, &old));
+    frozen.pause();
+    admin.order(&["SENTINEL", "FAILOVER", "orders"]);
+    wait_until("the sentinel names the new primary", || {
+        let named = admin.call(&["SENTINEL", "get-master-addr-by-name", "orders"]);
+        String::from_utf8_lossy(named.bytes()).contains(&new.port().to_string())
+    });
+    // without news, the client would ask again only after 10 s
+    let until = Instant::now() + Duration::from_secs(4);
+    while !locks_on(&client, &new) {
+        assert!(Instant::now() < until, "it stays with the old primary");
+    }
+    frozen.resume();
 }
 
 /// `SENTINEL RESET` during a failover leaves its leader with the new epoch and the old primary, until the next failover.
