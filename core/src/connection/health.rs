@@ -197,7 +197,7 @@ impl Link {
         // a slow server that still answers is not silent, however old the next command is
         let silent_since = since.max(self.session.answered());
         let (stalled_at, cut_at) = (
-            since + timing.stall_after,
+            since + self.stall_after(timing),
             silent_since + timing.stall_limit,
         );
         if cut_at <= now {
@@ -241,6 +241,16 @@ impl Link {
     /// Whether a stalled node has answered enough to be used again.
     pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
         let since = self.session.waiting_since();
-        self.phase == LinkPhase::Stalled && since.is_none_or(|at| at + timing.stall_after > now)
+        self.phase == LinkPhase::Stalled
+            && since.is_none_or(|at| at + self.stall_after(timing) > now)
+    }
+
+    /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given.
+    fn stall_after(&self, timing: &Timing) -> Duration {
+        if self.open_waits > 0 {
+            timing.stall_after.max(self.replicas_take)
+        } else {
+            timing.stall_after
+        }
     }
 }

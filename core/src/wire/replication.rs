@@ -35,8 +35,8 @@ use super::reply::{AcquireReply, Answer, ExtendReply, integer};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Replication {
     /// The node and its replicas must have each grant on disk. This uses `WAITAOF`, of Redis 7.2 and Valkey, and needs
-    /// `appendonly yes`. It costs a second round trip, and up to a second unless `appendfsync` is `always`. `timeout` and half of
-    /// the lease must be longer than that.
+    /// `appendonly yes`. It costs a second round trip, and a second or more unless `appendfsync` is `always`. Then use a `timeout`
+    /// of 2.5 s, and a lease of at least 10 s.
     pub fsync: bool,
     /// The number of replicas, at least 1.
     pub replicas: u8,

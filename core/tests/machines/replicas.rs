@@ -479,6 +479,22 @@ fn a_disk_that_does_not_answer_stalls_its_node() {
     }
 }
 
+/// With `appendfsync everysec`, a healthy node takes a little more than a second.
+#[test]
+fn a_node_is_not_silent_while_it_may_wait_for_its_replicas() {
+    let timeout = millis(2_500);
+    let config = replicated(1, Replication { timeout, ..FSYNC });
+    let mut wire = greeted(config, NOTHING_ON_DISK);
+    attempt(&mut wire);
+    wire.sent();
+    wire.receive(DONE);
+    wire.sent();
+    for (now, problem) in [(2_499, None), (2_500, Some(Problem::Silent))] {
+        wire.to(at(now));
+        assert_eq!(wire.client.problem(wire.now, node(0)), problem);
+    }
+}
+
 #[test]
 fn on_disk_means_the_node_itself_too() {
     for (count, granted) in [
