@@ -89,20 +89,21 @@ pub(crate) fn status(
             let _ = timeout(left(), observer.find_holders([&status])).await;
             lock = Some((observer.line(key, &status), status));
         }
-        if !unlock {
-            // if this takes too long, the nodes count as the client knows them
-            let _ = timeout(left(), note_refused_writes(&mut nodes, &observer)).await;
-        }
         let votes_needed = if client.is_cluster() && lock.is_none() {
             // all primaries must vote, and the client must know one for each slot
             nodes.len() + usize::from(nodes.is_empty() || !client.knows_all_slots())
         } else {
             client.votes_needed()
         };
-        let (lines, exit) = answer(&nodes, lock, votes_needed);
-        if let Some(reason) = kept.filter(|_| exit == Exit::SUCCESS) {
+        // without a quorum, the lines of the nodes give the reason
+        if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
+        if !unlock || kept.is_some() {
+            // if this takes too long, the nodes count as the client knows them
+            let _ = timeout(left(), note_refused_writes(&mut nodes, &observer)).await;
+        }
+        let (lines, exit) = answer(&nodes, lock, votes_needed);
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) => exit,
@@ -189,12 +190,16 @@ fn owners(status: &LockStatus) -> impl Iterator<Item = &Bytes> {
     answers.filter_map(|(_, it)| it.as_ref().ok()?.owner.as_ref())
 }
 
+fn votes(nodes: &[NodeStatus]) -> usize {
+    nodes.iter().filter(|node| node.problem.is_none()).count()
+}
+
 fn answer(
     nodes: &[NodeStatus],
     lock: Option<(KeyLine, LockStatus)>,
     votes_needed: usize,
 ) -> (Vec<StatusLine>, Exit) {
-    let votes = nodes.iter().filter(|node| node.problem.is_none()).count();
+    let votes = votes(nodes);
     let stored = |name: &str| {
         let (_, status) = lock.as_ref()?;
         let (_, stored) = status.nodes.iter().find(|(node, _)| node == name)?;

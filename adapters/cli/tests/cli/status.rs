@@ -242,6 +242,7 @@ fn unlock_says_why_it_fails_on_a_full_server() {
     let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
     assert_eq!(told.code(), 69);
     assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
+    assert!(told.stdout.contains("OOM"), "{}", told.stdout);
 }
 
 /// Gives `key` an owner, and returns a proxy that delays each direction by `delay`.
