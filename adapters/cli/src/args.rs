@@ -416,8 +416,8 @@ pub(crate) struct RunArgs {
     /// How long to wait for the lock: a duration, a number of seconds, or forever.
     ///
     /// 0 is a single try. Any other time includes connecting to the nodes, so a very short one may end before the first try.
-    /// The default is 60s, which is longer than the quarantine of new servers. With --every and no --wait, quorlock waits up
-    /// to half of the interval while another host runs CMD.
+    /// The default is 60s: with the default --max-ttl, that is longer than the quarantine of new servers. With --every and no
+    /// --wait, quorlock waits up to half of the interval while another host runs CMD.
     #[arg(long, short, value_parser = wait)]
     wait: Option<Duration>,
 

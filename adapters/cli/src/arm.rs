@@ -49,7 +49,7 @@ enum ArmOutcome {
     Quarantined {
         #[serde(rename = "left_ms")]
         left: Millis,
-        /// The quarantine had already begun, so `--bootstrap` has no effect.
+        /// The node had its key already, so `--bootstrap` has no effect.
         #[serde(skip)]
         is_too_late: bool,
     },
@@ -161,9 +161,9 @@ impl fmt::Display for Armed {
                 ours: Millis(ours),
             } => write!(
                 f,
-                "not armed: it is armed for leases of at most {node:?}, not {ours:?}. Give all \
-                 clients --max-ttl {node:?}. To change it, stop all clients, wait {node:?}, \
-                 delete the key {} on this node, and arm it with --bootstrap",
+                "not armed: it is armed for leases of at most {node:?}, not {ours:?}. If your clients use {node:?}, give \
+                 --max-ttl {node:?}. If they should use {ours:?}, stop those that don't, wait {node:?}, \
+                 delete the key {} on this node, and run `quorlock arm` again",
                 String::from_utf8_lossy(ARMED_KEY)
             ),
             ArmOutcome::Quarantined {
@@ -176,7 +176,7 @@ impl fmt::Display for Armed {
                     "in quarantine for {seconds:.1} s more; then it votes again"
                 )?;
                 if *is_too_late {
-                    f.write_str(". --bootstrap can't end a quarantine that has begun")?;
+                    f.write_str(". --bootstrap has no effect, because the node was armed or in quarantine before")?;
                 }
                 Ok(())
             }

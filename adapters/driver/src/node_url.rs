@@ -270,6 +270,9 @@ pub enum UrlFault {
     /// Other text stands before the scheme, or its `://` is not complete.
     #[error("a URL must begin with its scheme and `://`, as in rediss://HOST")]
     SchemeBroken,
+    /// The URL has a user name for the sentinels, but no password.
+    #[error("sentinel_user needs a password: add sentinel_password=.. to the query")]
+    SentinelPassword,
     /// The URL asks for TLS, but the feature `tls` is off.
     #[error("this program was built without TLS: turn on the feature `tls` of quorlock")]
     Tls,
@@ -431,7 +434,7 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
             _ => return Err(UrlFault::Parameter(name.to_owned())),
         }
     }
-    let credentials = credentials(username, password)?;
+    let credentials = credentials(username, password).map_err(|_| UrlFault::SentinelPassword)?;
     let (name, database) = url.path.split_once('/').unwrap_or((url.path, ""));
     let name = decoded(name, "name")?;
     if name.is_empty() {

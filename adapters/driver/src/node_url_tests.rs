@@ -306,7 +306,7 @@ fn what_is_wrong_is_named() {
         ("redis+sentinel://a/orders?db=1", "unknown parameter `db`"),
         (
             "redis+sentinel://a/orders?sentinel_user=eve",
-            "there is a user name but no password",
+            "add sentinel_password=",
         ),
         ("a:1,b:2", "several nodes"),
         ("redis://a:1 redis://b:2/3", "several nodes"),

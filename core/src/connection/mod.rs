@@ -91,7 +91,9 @@ pub enum SessionError {
     #[error("the server sent something that is not RESP: {0}")]
     Decode(#[from] DecodeError),
     /// The server evicts keys when its memory is full, by this policy.
-    #[error("the server evicts keys (maxmemory-policy {0})")]
+    #[error(
+        "the server evicts keys (maxmemory-policy {0}): set the policy noeviction, or accept eviction for this node"
+    )]
     Evicts(Box<str>),
     /// The server has refused the handshake.
     #[error("the server refuses the connection: {0}")]

@@ -117,9 +117,9 @@ struct NodeEntry {
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
     apart: bool,
-    /// Why the node does not vote in this incarnation, even if it is armed, and until when. Either its clock is wrong, or another
-    /// server was at its address before.
-    kept_out: Option<(QuarantineCause, Instant)>,
+    /// Why the node does not vote in this incarnation, even if it is armed, since when and until when. Either its clock is wrong, or
+    /// another server was at its address before.
+    kept_out: Option<(QuarantineCause, Instant, Instant)>,
 }
 
 impl NodeEntry {
@@ -390,9 +390,9 @@ impl Nodes {
         self.entries.get(node.index())?.clock.as_ref()
     }
 
-    fn keep_out(&mut self, node: NodeId, cause: QuarantineCause, until: Instant) {
+    fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            entry.kept_out = Some((cause, until));
+            entry.kept_out = Some((cause, now, now + left));
         }
     }
 

@@ -162,7 +162,7 @@ impl fmt::Display for Problem {
             Self::OtherMaxTtl { node, ours } => write!(
                 f,
                 "it is armed for a longest lease of {} ms, but this client has {ours}: use one max_ttl for all \
-                 clients. To change it, stop all clients, wait {node:?}, and delete the key {} on each node",
+                 clients. If {ours} is right, stop the clients with another value, wait {node:?}, and delete the key {} on this node",
                 node.as_millis(),
                 ARMED_KEY.escape_ascii()
             ),

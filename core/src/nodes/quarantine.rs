@@ -79,7 +79,7 @@ impl fmt::Display for QuarantineCause {
             }
             Self::Replaced(ago) => write!(
                 f,
-                "another server was at its address {} s ago",
+                "it was restarted or replaced; the former server was connected {} s ago",
                 ago.as_secs()
             ),
             Self::Restarted(uptime) => {

@@ -65,7 +65,7 @@ impl Nodes {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
             // clients may have used that server until now.
             let cause = QuarantineCause::Replaced(now.duration_since(ended));
-            self.keep_out(node, cause, now + longest_lease(config));
+            self.keep_out(now, node, cause, longest_lease(config));
         }
         self.timers.set(node.index(), Instant::NEVER);
         if let Some(sample) = info.clock {
@@ -216,8 +216,11 @@ impl Nodes {
             .entries
             .get(node.index())
             .and_then(|entry| entry.kept_out);
-        match kept_out.filter(|(_, until)| *until > now) {
-            Some((cause, until)) => self.quarantine(now, node, cause, until.duration_since(now)),
+        match kept_out.filter(|(_, _, until)| *until > now) {
+            Some((cause, since, until)) => {
+                let cause = cause.after(now.duration_since(since));
+                self.quarantine(now, node, cause, until.duration_since(now));
+            }
             None => self.set_trust(node, Trust::Trusted),
         }
     }
@@ -231,7 +234,7 @@ impl Nodes {
         cause: QuarantineCause,
     ) {
         let left = longest_lease(config);
-        self.keep_out(node, cause, now + left);
+        self.keep_out(now, node, cause, left);
         self.quarantine(now, node, cause, left);
     }
 

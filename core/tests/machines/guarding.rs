@@ -337,6 +337,16 @@ fn a_server_that_was_armed_elsewhere_waits_for_the_leases_of_the_one_before() {
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, Said::Done);
     assert_eq!(world.set.problem(node(0)), None);
+
+    // the age of the cause includes the time that the node takes to say that it is armed
+    world.down(0);
+    let state = NodeState::Ready(facts_of(b'c'));
+    world.set.handle_node(world.now, node(0), state);
+    let arm = world.command(Operation::Arm);
+    run_to(&mut world, 60_000 + 30_302 + 500);
+    world.answer(0, &arm, Said::Done);
+    let cause = quarantine(&world, 0).cause;
+    assert_eq!(cause, QuarantineCause::Replaced(millis(500)));
 }
 
 // --- Clocks ---

@@ -104,7 +104,7 @@ fn without_it_a_node_sits_out_the_longest_lease() {
     let armed = arm(&fleet.urls(), &["--max-ttl", "1s", "--bootstrap"]);
     assert_eq!(armed.code(), 75, "{}", armed.stdout);
     assert!(
-        armed.stdout.contains("can't end a quarantine"),
+        armed.stdout.contains("--bootstrap has no effect"),
         "{}",
         armed.stdout
     );
