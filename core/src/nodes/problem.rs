@@ -182,7 +182,7 @@ impl fmt::Display for Problem {
             ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TokenTooHigh => {
-                f.write_str("its clock is far behind those of the other nodes: synchronise them")
+                f.write_str("its clock is far behind the clocks or the token counters of the other nodes: synchronise the clocks")
             }
             Self::NeedsInfo(words) => {
                 write!(
