@@ -39,7 +39,7 @@ impl Locks {
         let mut warning = None;
         if is_new {
             let cx = &mut self.cx;
-            let (apart, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
+            let (changed, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
             // A new server may lack our keys. So may the same server, if it was a replica meanwhile; a quorum survives that.
             // In a cluster, a new primary is another node. A restarted one may have old copies of keys that have moved.
             if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
@@ -51,7 +51,7 @@ impl Locks {
                     }
                 }
             }
-            for other in apart.difference(node.into()) {
+            for other in changed.difference(node.into()) {
                 self.on_node_change(other, None);
             }
             self.queues

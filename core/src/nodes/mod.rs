@@ -392,7 +392,14 @@ impl Nodes {
 
     fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            entry.kept_out = Some((cause, now, now + left));
+            let (cause, since) = match (cause, entry.kept_out) {
+                // a majority can refute this cause, so it must not hide an earlier one
+                (QuarantineCause::ClockApart(_), Some((cause, since, until))) if until > now => {
+                    (cause, since)
+                }
+                _ => (cause, now),
+            };
+            entry.kept_out = Some((cause, since, now + left));
         }
     }
 
@@ -491,6 +498,29 @@ impl Nodes {
             }
         }
         found
+    }
+
+    /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
+    /// Of only two clocks, [`take_apart`](Self::take_apart) suspects the one that is ahead, although the other one may be slow.
+    fn take_cleared(&mut self, most: Duration) -> NodeSet {
+        let is_cleared = |node: &NodeId| {
+            let kept_out = self.entries.get(node.index()).and_then(|it| it.kept_out);
+            let (Some((QuarantineCause::ClockApart(_), ..)), Some(own)) =
+                (kept_out, self.clock(*node))
+            else {
+                return false;
+            };
+            let clocks = self.connected.iter().filter_map(|it| self.clock(it));
+            2 * clocks.filter(|it| own.apart(it) <= most).count() > self.members.len()
+        };
+        let cleared: NodeSet = self.connected.iter().filter(is_cleared).collect();
+        for node in cleared {
+            if let Some(entry) = self.entries.get_mut(node.index()) {
+                entry.apart = false;
+                entry.kept_out = None;
+            }
+        }
+        cleared
     }
 
     /// Updates the sets of nodes after a change of this node.

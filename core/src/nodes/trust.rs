@@ -35,8 +35,8 @@ impl NodeOptions {
 }
 
 impl Nodes {
-    /// Decides whether the node of a new connection may vote. Returns nodes that do not vote any more, because this node has
-    /// shown that their clocks are wrong. Also returns whether the server has restarted, or another one has replaced it.
+    /// Decides whether the node of a new connection may vote. Returns nodes that have changed, because this node has
+    /// shown that their clocks are wrong, or right. Also returns whether the server has restarted, or another one has replaced it.
     pub(crate) fn admit(
         &mut self,
         now: Instant,
@@ -47,8 +47,7 @@ impl Nodes {
         let Some(info) = self.info(node).cloned() else {
             return (NodeSet::EMPTY, false);
         };
-        let check = config.restart_check;
-        let is_strict = check == RestartCheck::Strict;
+        let is_strict = config.restart_check == RestartCheck::Strict;
         let in_cluster = info.in_cluster || config.cluster.is_some();
         let is_plain = !in_cluster
             && !is_strict
@@ -75,14 +74,42 @@ impl Nodes {
             Some(problem) => self.refuse(node, problem, Instant::NEVER),
             None => self.check_restart(now, config, (node, &info), commands),
         }
+        let changed = self.compare_clocks(now, config, commands);
+        (changed, replaced.is_some())
+    }
+
+    /// Keeps nodes from voting if their clocks differ from the others, and ends that if a majority agrees with them. Returns the
+    /// nodes that have changed.
+    fn compare_clocks(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        commands: &mut VecDeque<Command>,
+    ) -> NodeSet {
         let mut changed = NodeSet::EMPTY;
-        if check != RestartCheck::Off {
-            for (node, by) in self.take_apart(config.max_ttl.as_duration() / 4) {
-                self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
+        if config.restart_check == RestartCheck::Off {
+            return changed;
+        }
+        let most = config.max_ttl.as_duration() / 4;
+        for node in self.take_cleared(most) {
+            if let Some(Trust::Quarantined {
+                cause: QuarantineCause::ClockApart(_),
+                ..
+            }) = self.trust(node)
+                && let Some(info) = self.info(node).cloned()
+            {
+                self.set_trust(node, Trust::Trusted);
+                self.timers.set(node.index(), Instant::NEVER);
+                // this quarantine may have replaced a shorter one
+                self.check_restart(now, config, (node, &info), commands);
                 changed.insert(node);
             }
         }
-        (changed, replaced.is_some())
+        for (node, by) in self.take_apart(most) {
+            self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
+            changed.insert(node);
+        }
+        changed
     }
 
     /// Lets a node vote if its server can't have lost locks that are still held.

@@ -501,6 +501,42 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(0)), None, "the same life");
 }
 
+/// Of the first two clocks, the client suspects the one that is ahead. The third clock shows that the other one is slow.
+#[test]
+fn one_slow_clock_does_not_cost_the_quorum() {
+    let hour = 3_600_000_000;
+    // the second node may have another reason for its quarantine
+    for (uptime, jumps, votes) in [
+        (9_999, false, true),
+        (5, false, false),
+        (9_999, true, false),
+    ] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        let connect = |world: &mut World, index, ahead, uptime| {
+            let clock = Some(clock(world, ahead));
+            world.ready_with(
+                index,
+                ServerInfo {
+                    clock,
+                    ..up(uptime)
+                },
+            );
+        };
+        if jumps {
+            connect(&mut world, 1, 0, uptime);
+            world
+                .set
+                .handle_clock(world.now, node(1), clock(&world, hour));
+        }
+        connect(&mut world, 0, 0, 9_999);
+        connect(&mut world, 1, hour, uptime);
+        assert!(world.set.problem(node(1)).is_some());
+        connect(&mut world, 2, hour, 9_999);
+        let voters = [0, 1, 2].map(|index| world.set.problem(node(index)).is_none());
+        assert_eq!(voters, [false, votes, true], "{uptime} s, {jumps}");
+    }
+}
+
 #[test]
 fn a_clock_far_from_the_others_is_reported_once() {
     let mut world = guarded(3, RestartCheck::Uptime);
