@@ -690,7 +690,7 @@ impl Acquisition {
             Decision::Pending => Next::Stay,
             Decision::Lost => {
                 let round = *round;
-                if self.needs_more_answers(cx, &round) {
+                if self.waits_for_cluster(cx, &round) || self.needs_more_answers(&round) {
                     return Next::Stay;
                 }
                 self.lose_round(cx, round)
@@ -702,18 +702,27 @@ impl Acquisition {
         }
     }
 
-    /// Whether a lost round stays open, because further answers may change its result.
-    fn needs_more_answers(&self, cx: &Context, round: &Round) -> bool {
-        if round.asked.is_empty() && cx.topology.voters(self.request.keys.first()).is_none() {
-            // a seed in quarantine does not vote, but it will name the primary of the slot
-            let is_quarantined = |node| {
-                matches!(
-                    cx.nodes.problem(node, cx.now),
-                    Some(Problem::Quarantined(_))
-                )
-            };
-            return round.group.voters.iter().any(is_quarantined);
+    /// Whether a lost round stays open, because other nodes of a cluster may still give it a voter.
+    fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
+        if !cx.topology.is_cluster() {
+            return false;
         }
+        let owner = cx.topology.voters(self.request.keys.first());
+        let is_guess = owner != Some(round.group.voters) && !round.redirects.any();
+        round.group.voters.iter().any(|node| {
+            if let Some(Problem::Quarantined(_)) = cx.nodes.problem(node, cx.now) {
+                // a seed in quarantine does not vote, but it will name the primary of the slot
+                return round.asked.is_empty() && owner.is_none();
+            }
+            // this seed may have left the cluster, and another one will name the primary
+            let refusal = self.history().refusals.of(node).map(|it| &it.problem);
+            let is_down = matches!(refusal, Some(Problem::Server(it)) if it.is_cluster_down());
+            is_down && is_guess && cx.nodes.members.len() > 1
+        })
+    }
+
+    /// Whether a lost round stays open, because further answers may change its result.
+    fn needs_more_answers(&self, round: &Round) -> bool {
         // the open answers show whether the lock was adopted before, or only too few nodes can be reached
         self.request.adopts.is_some()
             && round.granted.is_empty()

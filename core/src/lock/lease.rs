@@ -759,7 +759,13 @@ impl Lease {
         let fresh = renewal.retarget(to, cx.nodes.connected);
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
-        self.settle_renewal(cx);
+        if !asking && cx.nodes.awaited.contains(to) {
+            // `on_voter_back` asks the node when it is connected; the timer ends this wait
+            let pause = cx.config.timing.retry.pause(u32::MAX);
+            self.renew_at = self.renew_at.min(cx.now + pause);
+        } else {
+            self.settle_renewal(cx);
+        }
         true
     }
 

@@ -109,6 +109,11 @@ impl ServerError {
         matches!(code, Some("BUSY" | "LOADING" | "MASTERDOWN")) || self.message.contains(READ_ONLY)
     }
 
+    /// Whether a node of a cluster knows no primary for the slot, or for some other slot.
+    pub(crate) fn is_cluster_down(&self) -> bool {
+        self.message.starts_with("CLUSTERDOWN")
+    }
+
     /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a
     /// proxy that has passed the command on.
     pub(crate) fn precedes_execution(&self) -> bool {

@@ -334,6 +334,66 @@ fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
     assert!(world.find("seed").is_some());
 }
 
+/// The first seed was removed from the cluster, and still answers.
+#[test]
+fn a_single_try_outlasts_a_seed_without_slots() {
+    let mut world = World::new(&["removed", "a"]);
+    world.acquire("foo", Wait::Try);
+    world.connect("removed");
+    world.connect("a");
+    assert!(world.sent("removed").contains("foo"));
+    world.receive("removed", "-CLUSTERDOWN Hash slot not served\r\n");
+    world.tell_slots("removed", &[]);
+    world.to(200);
+    world.tell_slots("a", &[(0, 16_383, "a")]);
+    assert!(world.sent("a").contains("foo"));
+    world.events();
+    world.receive("a", DONE);
+    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+}
+
+/// The round has turned to the first seed, so it does not follow the redirect of the other one.
+#[test]
+fn a_single_try_outlasts_a_seed_without_slots_that_connects_later() {
+    let mut world = World::new(&["removed", "a"]);
+    world.acquire("foo", Wait::Try);
+    world.connect("a");
+    world.sent("a");
+    world.connect("removed");
+    world.sent("removed");
+    world.receive("removed", "-CLUSTERDOWN Hash slot not served\r\n");
+    world.receive("a", &World::moved("b"));
+    world.connect("b");
+    world.sent("b");
+    world.events();
+    world.receive("b", DONE);
+    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+}
+
+/// A planned failover. If the new primary does not answer, the renewal fails soon, and is repeated.
+#[test]
+fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
+    for connects in [true, false] {
+        let mut world = World::halves();
+        let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
+        world.client.acquire(world.now, request).unwrap();
+        world.sent("b");
+        world.receive("b", DONE);
+        world.to(4_400);
+        world.sent("b");
+        world.events();
+        world.receive("b", &World::moved("c"));
+        assert_eq!(world.events(), []);
+        if connects {
+            world.connect("c");
+            assert!(world.sent("c").contains(script::EXTEND.sha));
+        } else {
+            world.to(4_600);
+            assert!(matches!(world.events()[..], [Event::ExtendFailed(_)]));
+        }
+    }
+}
+
 /// The client reaches `b`, but the rest of the cluster does not, and has promoted its replica.
 #[test]
 fn a_primary_that_is_cut_off_from_its_cluster_is_left() {
