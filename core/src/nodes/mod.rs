@@ -120,6 +120,9 @@ struct NodeEntry {
     /// Why the node does not vote in this incarnation, even if it is armed, since when and until when. Either its clock is wrong, or
     /// another server was at its address before.
     kept_out: Option<(QuarantineCause, Instant, Instant)>,
+    /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
+    /// bring back the keys that have expired.
+    suspect: Option<ServerClock>,
 }
 
 impl NodeEntry {
@@ -139,6 +142,7 @@ impl NodeEntry {
             read_clock_at: Instant::ORIGIN,
             apart: false,
             kept_out: None,
+            suspect: None,
         }
     }
 }
@@ -392,14 +396,11 @@ impl Nodes {
 
     fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            let (cause, since) = match (cause, entry.kept_out) {
-                // a majority can refute this cause, so it must not hide an earlier one
-                (QuarantineCause::ClockApart(_), Some((cause, since, until))) if until > now => {
-                    (cause, since)
-                }
-                _ => (cause, now),
-            };
-            entry.kept_out = Some((cause, since, now + left));
+            // other clocks can refute this cause only, and only if the node has no second one
+            let is_refutable =
+                matches!(cause, QuarantineCause::ClockApart(_)) && entry.kept_out.is_none();
+            entry.suspect = entry.clock.filter(|_| is_refutable);
+            entry.kept_out = Some((cause, now, now + left));
         }
     }
 
@@ -458,6 +459,7 @@ impl Nodes {
         entry.clock = None;
         entry.apart = false;
         entry.kept_out = None;
+        entry.suspect = None;
         ended
     }
 
@@ -503,21 +505,25 @@ impl Nodes {
     /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
     /// Of only two clocks, [`take_apart`](Self::take_apart) suspects the one that is ahead, although the other one may be slow.
     fn take_cleared(&mut self, most: Duration) -> NodeSet {
+        let entry = |node: NodeId| self.entries.get(node.index());
+        let witness = |node| {
+            let entry = entry(node)?;
+            // a clock that has jumped proves nothing
+            let unsuspected = entry.clock.filter(|_| entry.kept_out.is_none());
+            unsuspected.or(entry.suspect)
+        };
         let is_cleared = |node: &NodeId| {
-            let kept_out = self.entries.get(node.index()).and_then(|it| it.kept_out);
-            let (Some((QuarantineCause::ClockApart(_), ..)), Some(own)) =
-                (kept_out, self.clock(*node))
-            else {
-                return false;
-            };
-            let clocks = self.connected.iter().filter_map(|it| self.clock(it));
-            2 * clocks.filter(|it| own.apart(it) <= most).count() > self.members.len()
+            entry(*node).and_then(|it| it.suspect).is_some_and(|own| {
+                let clocks = self.connected.iter().filter_map(witness);
+                2 * clocks.filter(|it| own.apart(it) <= most).count() > self.members.len()
+            })
         };
         let cleared: NodeSet = self.connected.iter().filter(is_cleared).collect();
         for node in cleared {
             if let Some(entry) = self.entries.get_mut(node.index()) {
                 entry.apart = false;
                 entry.kept_out = None;
+                entry.suspect = None;
             }
         }
         cleared

@@ -78,8 +78,8 @@ impl Nodes {
         (changed, replaced.is_some())
     }
 
-    /// Keeps nodes from voting if their clocks differ from the others, and ends that if a majority agrees with them. Returns the
-    /// nodes that have changed.
+    /// Keeps nodes from voting if their clocks differ from the others. Ends that if a majority later agrees with such a
+    /// node. Returns the nodes that have changed.
     fn compare_clocks(
         &mut self,
         now: Instant,
@@ -96,8 +96,11 @@ impl Nodes {
                 cause: QuarantineCause::ClockApart(_),
                 ..
             }) = self.trust(node)
-                && let Some(info) = self.info(node).cloned()
+                && let Some(mut info) = self.info(node).cloned()
             {
+                if let (Some(uptime), Some(sample)) = (&mut info.uptime, info.clock) {
+                    *uptime = uptime.saturating_add(now.duration_since(sample.heard));
+                }
                 self.set_trust(node, Trust::Trusted);
                 self.timers.set(node.index(), Instant::NEVER);
                 // this quarantine may have replaced a shorter one

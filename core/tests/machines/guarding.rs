@@ -501,39 +501,72 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(0)), None, "the same life");
 }
 
+const HOUR_US: u64 = 3_600_000_000;
+
+/// Connects a node whose clock is this far ahead.
+fn connect_ahead(world: &mut World, index: usize, ahead_us: u64, uptime: u64) {
+    let clock = Some(clock(world, ahead_us));
+    world.ready_with(
+        index,
+        ServerInfo {
+            clock,
+            ..up(uptime)
+        },
+    );
+}
+
 /// Of the first two clocks, the client suspects the one that is ahead. The third clock shows that the other one is slow.
 #[test]
 fn one_slow_clock_does_not_cost_the_quorum() {
-    let hour = 3_600_000_000;
-    // the second node may have another reason for its quarantine
-    for (uptime, jumps, votes) in [
-        (9_999, false, true),
-        (5, false, false),
-        (9_999, true, false),
+    // the second node may have another reason for its quarantine, which may have ended meanwhile
+    for (uptime, jumps, third_at, votes) in [
+        (9_999, false, 0, true),
+        (9_999, true, 0, false),
+        (5, false, 0, false),
+        (5, false, 27_000, true),
     ] {
         let mut world = guarded(3, RestartCheck::Uptime);
-        let connect = |world: &mut World, index, ahead, uptime| {
-            let clock = Some(clock(world, ahead));
-            world.ready_with(
-                index,
-                ServerInfo {
-                    clock,
-                    ..up(uptime)
-                },
-            );
-        };
         if jumps {
-            connect(&mut world, 1, 0, uptime);
+            connect_ahead(&mut world, 1, 0, uptime);
             world
                 .set
-                .handle_clock(world.now, node(1), clock(&world, hour));
+                .handle_clock(world.now, node(1), clock(&world, HOUR_US));
         }
-        connect(&mut world, 0, 0, 9_999);
-        connect(&mut world, 1, hour, uptime);
+        connect_ahead(&mut world, 0, 0, 9_999);
+        connect_ahead(&mut world, 1, HOUR_US, uptime);
+        run_to(&mut world, third_at);
         assert!(world.set.problem(node(1)).is_some());
-        connect(&mut world, 2, hour, 9_999);
+        connect_ahead(&mut world, 2, HOUR_US, 9_999);
         let voters = [0, 1, 2].map(|index| world.set.problem(node(index)).is_none());
         assert_eq!(voters, [false, votes, true], "{uptime} s, {jumps}");
+    }
+}
+
+/// The keys of the second node have expired early. They do not come back if a clock changes later.
+#[test]
+fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
+    let changes: [fn(&mut World); 2] = [
+        // it is corrected
+        |world| {
+            world.down(1);
+            connect_ahead(world, 1, 0, 9_999);
+        },
+        // the first clock jumps to its time
+        |world| {
+            world
+                .set
+                .handle_clock(world.now, node(0), clock(world, HOUR_US));
+        },
+    ];
+    for change in changes {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        connect_ahead(&mut world, 0, 0, 9_999);
+        connect_ahead(&mut world, 1, HOUR_US, 9_999);
+        run_to(&mut world, 1_000);
+        change(&mut world);
+        connect_ahead(&mut world, 2, 0, 9_999);
+        let cause = quarantine(&world, 1).cause;
+        assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
     }
 }
 
