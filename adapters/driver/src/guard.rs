@@ -18,7 +18,6 @@ use quorlock_core::{
 
 use crate::error::{Lost, LostCause};
 use crate::lock_state::{LockProgress, LockState};
-use crate::log;
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
@@ -304,7 +303,6 @@ impl Drop for Guard {
         if !self.is_released {
             self.handle.state.cancel(&self.state);
         }
-        log::loss(&self.handle.state, &self.state);
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct LockProgress {
     /// has one.
     longest_notice_ms: u16,
     /// Why the lock has ended, perhaps before it was granted.
-    ended: Option<LostCause>,
+    pub(crate) ended: Option<LostCause>,
     /// The loss of the lock is in the log and the metrics.
     is_loss_reported: bool,
     /// The number of renewals that succeeded.
@@ -80,22 +80,6 @@ impl LockState {
     pub(crate) fn end_and_wake(&self, cause: LostCause) {
         self.progress.change(|progress| progress.end(cause));
     }
-
-    /// Why the lock was lost. Only the first call after the loss returns it.
-    pub(crate) fn take_loss(&self) -> Option<LostCause> {
-        let unreported = |it: &LockProgress| {
-            it.ended
-                .filter(|cause| cause.is_loss() && !it.is_loss_reported)
-        };
-        let mut loss = self.read(unreported);
-        if loss.is_some() {
-            self.progress.change(|progress| {
-                loss = unreported(progress);
-                progress.is_loss_reported = true;
-            });
-        }
-        loss
-    }
 }
 
 impl LockProgress {
@@ -144,7 +128,7 @@ impl LockProgress {
     }
 
     /// Ends the lock. Only the first cause counts.
-    fn end(&mut self, cause: LostCause) {
+    pub(crate) fn end(&mut self, cause: LostCause) {
         self.ended.get_or_insert(cause);
     }
 
@@ -152,6 +136,13 @@ impl LockProgress {
     pub(crate) fn lost(&self, now: Instant) -> Option<LostCause> {
         let expired = (self.valid_until <= now).then_some(LostCause::Expired);
         self.ended.or(expired)
+    }
+
+    /// Returns the cause if it is a loss, and the first one that is reported for this lock.
+    pub(crate) fn first_loss(&mut self, cause: Option<LostCause>) -> Option<LostCause> {
+        let loss = cause.filter(|cause| cause.is_loss() && !self.is_loss_reported);
+        self.is_loss_reported |= loss.is_some();
+        loss
     }
 
     /// The number of renewals that succeeded or failed.

@@ -1,23 +1,19 @@
 //! Log lines about locks and nodes. They never contain passwords.
 
-use quorlock_core::{Event, NodeSet, Problem, event::Verdict};
+use quorlock_core::{Event, Keys, NodeSet, Problem, event::Verdict};
 use tracing::{debug, field::display, info, warn};
 
+use crate::error::LostCause;
 use crate::lock_state::LockState;
 use crate::nodes::{NodeNames, name_of, named};
-use crate::shared::{AllNames, ClientState};
+use crate::shared::AllNames;
 
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
 const NODES: &str = "quorlock_driver::nodes";
 
-/// Logs and counts the loss of a lock, once. The core reports a loss when the validity ends. But the holder is told a little
-/// earlier and may drop its guard at once, so that drop calls this too.
-pub(crate) fn loss(client: &ClientState, state: &LockState) {
-    if let Some(cause) = state.take_loss() {
-        client.lock().metrics.lost += 1;
-        warn!(key = %state.keys, ?cause, "lock lost");
-    }
+pub(crate) fn loss(keys: &Keys, cause: LostCause) {
+    warn!(key = %keys, ?cause, "lock lost");
 }
 
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {

@@ -14,7 +14,7 @@ use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use quorlock_core::{
-    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, Instant, LockId, NodeId,
+    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, NodeId,
     NodeSet, RequestError, Ttl, UnknownLock,
     event::{Closed, Inspected},
 };
@@ -105,6 +105,8 @@ pub(crate) struct ClientState {
 pub(crate) struct Shared {
     pub(crate) core: CoreClient,
     pub(crate) metrics: Metrics,
+    /// Lost locks that the task has yet to log. The drop of a guard can't log: the thread's subscriber may be gone by then.
+    pub(crate) losses: Vec<(Keys, LostCause)>,
     /// All locks that have not ended.
     locks: FxHashMap<LockId, Arc<LockState>>,
     /// All calls of [`inspect`](ClientState::inspect) without a result, by their numbers.
@@ -153,6 +155,7 @@ impl ClientState {
             shared: Mutex::new(Shared {
                 core,
                 metrics: Metrics::default(),
+                losses: Vec::new(),
                 locks: FxHashMap::default(),
                 inspections: FxHashMap::default(),
                 inspected: 0,
@@ -265,7 +268,16 @@ impl ClientState {
         let last = self.with_core(|shared, now, wakers| {
             let lock = state.id();
             shared.locks.remove(&lock);
-            state.end(LostCause::Released, wakers);
+            let mut loss = None;
+            state.progress.update(wakers, |it| {
+                // the holder is told of a loss a little before the core reports it, and may drop its guard at once
+                loss = it.first_loss(it.lost(now));
+                it.end(LostCause::Released);
+            });
+            if let Some(cause) = loss {
+                shared.report_loss(state, cause);
+                self.inbox.wake(wakers);
+            }
             shared.core.cancel(now, lock);
             shared.locks.is_empty()
         });
@@ -445,9 +457,19 @@ impl Shared {
         }?;
         let error = |node| Some((node, self.core.last_error(node)?.clone()));
         let errors = failed.iter().filter_map(error).collect();
-        state
-            .progress
-            .update(wakers, |it| it.apply(now, event, errors));
+        let mut loss = None;
+        state.progress.update(wakers, |it| {
+            it.apply(now, event, errors);
+            loss = if let Event::Lost(lost) = event {
+                // the holder may have called `release` after the end of its lease
+                it.first_loss(Some(lost.cause.into()))
+            } else {
+                it.first_loss(it.ended)
+            };
+        });
+        if let Some(cause) = loss {
+            self.report_loss(&state, cause);
+        }
         let outcome = match event {
             Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
             Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),
@@ -461,6 +483,11 @@ impl Shared {
         };
         outcomes.put(&state, outcome, wakers);
         Some(state)
+    }
+
+    fn report_loss(&mut self, state: &LockState, cause: LostCause) {
+        self.metrics.lost += 1;
+        self.losses.push((state.keys.clone(), cause));
     }
 
     /// Whether the task may run too late by itself: the core has work that is due earlier, or the task may sleep for long.

@@ -19,10 +19,11 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant as Monotonic;
 
-use quorlock_core::{Event, Instant, NodeId, Output};
+use quorlock_core::{Event, Instant, Keys, NodeId, Output};
 
 use crate::address::Address;
 use crate::connection::Transport;
+use crate::error::LostCause;
 use crate::lock_state::LockState;
 use crate::log;
 use crate::runtime::Timer;
@@ -83,6 +84,7 @@ struct Effects {
     /// Nodes to connect, disconnect or probe; with the address, if it comes from the cluster.
     connections: Vec<(Output, Option<Address>)>,
     events: Vec<(Event, Option<Arc<LockState>>)>,
+    losses: Vec<(Keys, LostCause)>,
     wakers: Wakers,
     /// Callers that wait for a grant. The [`relay`](crate::relay) wakes them first, because their leases are running.
     granted: Wakers,
@@ -234,6 +236,7 @@ impl Driver {
                 }
             }
         };
+        effects.losses.append(&mut shared.losses);
         if self.client.is_cluster && !effects.connections.is_empty() {
             self.client.learn_names(&shared.core);
         }
@@ -276,6 +279,9 @@ impl Driver {
         wake(&mut effects.wakers);
         effects.granted.append(&mut effects.released);
         self.client.relay.start(&mut effects.granted, now);
+        for (keys, cause) in effects.losses.drain(..) {
+            log::loss(&keys, cause);
+        }
         if effects.events.is_empty() {
             return;
         }
@@ -287,8 +293,6 @@ impl Driver {
                 self.client.set_closed(closed);
             } else if let Event::Node(_) = event {
                 self.client.node_changes.change(|nodes| nodes.count += 1);
-            } else if let (Event::Lost(_), Some(state)) = (event, state) {
-                log::loss(&self.client, &state);
             }
         }
     }

@@ -284,3 +284,26 @@ fn a_guard_may_live_in_a_thread_local_value() {
     wait_until("the release", || keys(&server).is_empty());
     assert_eq!(client.metrics().acquired, 1);
 }
+
+/// The client's task shares the thread of the program, so it does not see the end of the lease first.
+#[test]
+fn a_lock_that_expires_while_its_thread_is_blocked_counts_as_lost() {
+    let server = Server::start(&Options::new());
+    let mut tokio = tokio::runtime::Builder::new_current_thread();
+    let tokio = tokio.enable_all().build().unwrap();
+    let runtime = TokioRuntime::with_handle(tokio.handle().clone());
+    let builder = Builder::new(|| Ok(Arc::new(runtime))).restart_check(RestartCheck::Off);
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let lease = Duration::from_millis(300);
+    for (key, lost) in [("released", 1), ("dropped", 2)] {
+        let request = client.lock(key).ttl(lease);
+        let guard = tokio.block_on(request.acquire_within(PATIENCE)).unwrap();
+        thread::sleep(lease);
+        if key == "released" {
+            tokio.block_on(guard.release());
+        } else {
+            drop(guard);
+        }
+        assert_eq!(client.metrics().lost, lost, "{key}");
+    }
+}
