@@ -43,7 +43,7 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
 
-/// The most rounds in a row that the client repeats at once because only its token was too low. Usually one repeat is enough. It
+/// The most rounds in a row that the client repeats at once because only its token was wrong. Usually one repeat is enough. It
 /// takes more if other clients take and release the lock at the same time.
 const MOST_TOKENS: u32 = 8;
 
@@ -381,7 +381,7 @@ impl Acquisition {
     /// How far a token is ahead of the servers' time after one that was too low: as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
     fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
-        if self.history().tokens_too_low == 0 {
+        if self.history().wrong_tokens == 0 {
             return Duration::ZERO;
         }
         // only half of what nodes accept, because their clocks differ
@@ -595,6 +595,15 @@ impl Acquisition {
             Ok(AcquireReply::NotArmed) => return Vote::Declined,
             Ok(AcquireReply::NotNext(left)) => (Vote::Refused, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
+            // a token above this counter would be too high for the other nodes again
+            Ok(AcquireReply::TokenTooLow(counter))
+                if self
+                    .history()
+                    .too_high
+                    .is_some_and(|it| counter.saturating_add(1) >= it.get()) =>
+            {
+                (Vote::Declined, Problem::CounterAhead)
+            }
             Ok(AcquireReply::TokenTooLow(counter)) => {
                 let highest = &mut self.history_mut().highest_counter;
                 *highest = (*highest).max(Some(counter));
@@ -662,8 +671,10 @@ impl Acquisition {
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
         // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
         let adopts = self.request.adopts.is_some();
+        // a single try has no later round, and an old key on a minority of the nodes must not make it fail
+        let is_last = self.request.wait == Wait::Try && !round.held_on().is_empty();
         let late = match &self.history {
-            _ if is_patient && adopts => NodeSet::EMPTY,
+            _ if is_patient && (adopts || is_last) => NodeSet::EMPTY,
             // if we gave up deleted keys, other waiters would take that for a release by their owner
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
             Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
@@ -807,17 +818,18 @@ impl Acquisition {
             adopts && is_contended && !round.needs_higher_token() && self.has_no_chance(cx, &round);
         self.release_round(cx, &round, is_adopted);
         let wait = self.request.wait;
-        if round.needs_higher_token() {
+        if round.needs_higher_token() || self.lower_token(cx, &round) {
             let history = self.history_mut();
-            history.tokens_too_low += 1;
+            history.wrong_tokens += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
-            if in_time && history.tokens_too_low <= MOST_TOKENS {
+            if in_time && history.wrong_tokens <= MOST_TOKENS {
                 // the lock was free, so the new round follows at once, within the time of this one
                 history.last_round = Some(round);
                 return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
             }
         }
-        self.history_mut().tokens_too_low = 0;
+        let history = self.history_mut();
+        (history.wrong_tokens, history.too_high) = (0, None);
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);
@@ -839,6 +851,28 @@ impl Acquisition {
         } else {
             Next::Subscribe(reason)
         }
+    }
+
+    /// Prepares a lower token, if the round was lost because its token was too high and there is a lower one. The token may have
+    /// come from a single node, whose clock or counter is far ahead.
+    fn lower_token(&mut self, cx: &Context, round: &Round) -> bool {
+        let refusals = self.history().refusals.iter();
+        let too_high: NodeSet = refusals
+            .filter(|it| it.at >= round.started && it.problem == Problem::TokenTooHigh)
+            .map(|it| it.node)
+            .collect();
+        let others = round.held_on().union(round.failed).difference(too_high);
+        if too_high.is_empty() || !round.group.suffices_without(others) {
+            return false;
+        }
+        let adopted = self.request.adopts.and_then(|it| it.token);
+        let least = adopted.map(FencingToken::get);
+        if cx.config.fencing.propose(least, cx.nodes.server_us(cx.now)) >= round.token {
+            return false;
+        }
+        let history = self.history_mut();
+        (history.highest_counter, history.too_high) = (least, round.token);
+        true
     }
 
     /// Whether a client that adopts a lock has to give up. If several clients do that at the same time, each may have some of the

@@ -19,6 +19,9 @@ pub enum Problem {
     CannotWait(Box<str>),
     /// The node is not connected yet.
     Connecting,
+    /// The node's counter of fencing tokens is so far ahead that the other nodes refuse a token above it. Its clock may have been
+    /// ahead once.
+    CounterAhead,
     /// The node got our command after its deadline, and refused it.
     DeadlinePassed,
     /// The connection failed or ended, for this reason.
@@ -101,6 +104,7 @@ impl Problem {
             | Self::SameServer(_)
             | Self::TooManyPrimaries => true,
             Self::Connecting
+            | Self::CounterAhead
             | Self::DeadlinePassed
             | Self::Disconnected(_)
             | Self::Held(_)
@@ -138,6 +142,9 @@ impl fmt::Display for Problem {
             ),
             Self::CannotWait(words) => write!(f, "it can't wait for its replicas: {words}"),
             Self::Connecting => f.write_str("not connected yet"),
+            Self::CounterAhead => f.write_str(
+                "its token counter is far ahead of the clocks of other nodes: check the clocks, and wait until they pass it",
+            ),
             Self::Disconnected(reason) => write!(f, "not connected: {reason}"),
             Self::Evicts(policy) => write!(
                 f,

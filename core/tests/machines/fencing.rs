@@ -267,6 +267,95 @@ fn a_token_too_far_ahead_costs_the_vote_and_leaves_no_key() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
 
+const HOUR: u64 = 3_600_000_000;
+
+/// Answers the next round with these votes, after the releases of the last one. Returns its token.
+fn vote(world: &mut World, votes: &[Said]) -> u64 {
+    let mut commands = core::iter::from_fn(|| world.next_command());
+    let round = commands.find(|it| it.operation() == Operation::Acquire);
+    let round = round.expect("another round");
+    for (index, vote) in votes.iter().enumerate() {
+        world.answer(index, &round, vote.clone());
+    }
+    round.token.expect("a token").get()
+}
+
+/// The clock of the first node was an hour ahead once. The third node is the slowest.
+#[test]
+fn one_counter_far_ahead_does_not_block_the_key() {
+    let ahead = || Said::TokenTooLow(EPOCH + HOUR);
+    for third in [Said::Done, Said::ConnectionLost] {
+        let mut world = world(&[0, 0, 0]);
+        world.acquire(Wait::Try);
+        vote(&mut world, &[ahead(), Said::Done]);
+        world.run_to(5);
+        let refused = [Said::Done, Said::TokenTooHigh, Said::TokenTooHigh];
+        assert_eq!(vote(&mut world, &refused), EPOCH + HOUR + 1);
+        assert!(vote(&mut world, &[ahead(), Said::Done]) < EPOCH + HOUR);
+        let round = world.last.clone().unwrap();
+        world.run_to(100);
+        world.no_event();
+        world.answer(2, &round, third.clone());
+        if third == Said::Done {
+            acquired(world.event());
+        } else {
+            let (_, problem) = &failure(world.event()).problems[0];
+            assert!(problem.to_string().contains("counter"), "{problem}");
+        }
+    }
+}
+
+/// The token of the first round comes from the only clock that is known.
+#[test]
+fn a_fast_clock_that_connects_first_does_not_fail_a_single_try() {
+    let mut world = World::unconnected(&fenced(3));
+    world.acquire(Wait::Try);
+    let connect = |world: &mut World, index, ahead| {
+        let clock = Some(clock(world, ahead));
+        let info = ServerInfo {
+            clock,
+            ..ServerInfo::default()
+        };
+        world.ready_with(index, info);
+    };
+    connect(&mut world, 0, HOUR);
+    let first = world.command(Operation::Acquire);
+    for index in [1, 2] {
+        connect(&mut world, index, 0);
+        let command = world.command(Operation::Acquire);
+        assert_eq!(command.token, first.token);
+        world.answer(index, &command, Said::TokenTooHigh);
+    }
+    assert!(vote(&mut world, &[Said::Done, Said::Done]) < EPOCH + HOUR);
+    while let Some(event) = world.poll_event() {
+        if !matches!(event, Event::Node(_)) {
+            acquired(event);
+            return;
+        }
+    }
+    panic!("no grant");
+}
+
+/// A client has crashed, and has left its key on the first node only.
+#[test]
+fn a_single_try_waits_for_a_slow_node_if_an_old_key_blocks_another() {
+    for answers in [true, false] {
+        let mut world = world(&[0, 0, 0]);
+        world.acquire(Wait::Try);
+        vote(&mut world, &[held(500), Said::Done]);
+        let round = world.last.clone().unwrap();
+        world.run_to(399);
+        world.no_event();
+        if answers {
+            world.answer(2, &round, Said::Done);
+            acquired(world.event());
+        } else {
+            world.run_to(420);
+            failure(world.event());
+        }
+    }
+}
+
 #[test]
 fn keys_of_quorlock_itself_can_not_be_locked() {
     let mut world = World::new(1);
