@@ -28,7 +28,7 @@ use super::context::{Context, Validity};
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::lease::Lease;
-use super::refusals::Refusals;
+use super::refusals::{LastRefusal, Refusals};
 use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote, quorum_free_at};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
@@ -43,7 +43,7 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
 
-/// The most rounds in a row that the client repeats at once because only its token was wrong. Usually one repeat is enough. It
+/// The most rounds in a row that the client repeats at once, mostly because only its token was wrong. Usually one repeat is enough. It
 /// takes more if other clients take and release the lock at the same time.
 const MOST_TOKENS: u32 = 8;
 
@@ -381,7 +381,7 @@ impl Acquisition {
     /// How far a token is ahead of the servers' time after one that was too low: as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
     fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
-        if self.history().wrong_tokens == 0 {
+        if self.history().repeats == 0 {
             return Duration::ZERO;
         }
         // only half of what nodes accept, because their clocks differ
@@ -580,7 +580,12 @@ impl Acquisition {
     ) -> Vote {
         let (vote, problem) = match answer {
             // since we asked the node, its clock has jumped or it has lost its keys
-            Ok(AcquireReply::Granted) if cx.nodes.is_distrusted(node) => return Vote::Failed,
+            Ok(AcquireReply::Granted) if cx.nodes.is_distrusted(node) => {
+                match cx.nodes.problem(node, cx.now) {
+                    Some(problem) => (Vote::Failed, problem),
+                    None => return Vote::Failed,
+                }
+            }
             Ok(AcquireReply::Granted) => return Vote::Granted,
             Ok(AcquireReply::DeadlinePassed) => (Vote::Declined, Problem::DeadlinePassed),
             Ok(AcquireReply::HeldByOther(None)) if self.request.adopts.is_some() => {
@@ -595,13 +600,7 @@ impl Acquisition {
             Ok(AcquireReply::NotArmed) => return Vote::Declined,
             Ok(AcquireReply::NotNext(left)) => (Vote::Refused, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
-            // a token above this counter would be too high for the other nodes again
-            Ok(AcquireReply::TokenTooLow(counter))
-                if self
-                    .history()
-                    .too_high
-                    .is_some_and(|it| counter.saturating_add(1) >= it.get()) =>
-            {
+            Ok(AcquireReply::TokenTooLow(counter)) if self.ignores_counter(cx, counter) => {
                 (Vote::Declined, Problem::CounterAhead)
             }
             Ok(AcquireReply::TokenTooLow(counter)) => {
@@ -627,6 +626,12 @@ impl Acquisition {
         };
         self.history_mut().refusals.note(node, cx.now, problem);
         vote
+    }
+
+    /// Whether a token above this counter would be too high for the other nodes again.
+    fn ignores_counter(&self, cx: &Context, counter: u64) -> bool {
+        let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
+        self.history().has_lowered_token && cx.nodes.server_us(cx.now).is_some_and(is_ahead)
     }
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
@@ -818,18 +823,21 @@ impl Acquisition {
             adopts && is_contended && !round.needs_higher_token() && self.has_no_chance(cx, &round);
         self.release_round(cx, &round, is_adopted);
         let wait = self.request.wait;
-        if round.needs_higher_token() || self.lower_token(cx, &round) {
+        if round.needs_higher_token()
+            || self.lower_token(cx, &round)
+            || self.has_voter_back(cx, &round)
+        {
             let history = self.history_mut();
-            history.wrong_tokens += 1;
+            history.repeats += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
-            if in_time && history.wrong_tokens <= MOST_TOKENS {
+            if in_time && history.repeats <= MOST_TOKENS {
                 // the lock was free, so the new round follows at once, within the time of this one
                 history.last_round = Some(round);
                 return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
             }
         }
         let history = self.history_mut();
-        (history.wrong_tokens, history.too_high) = (0, None);
+        (history.repeats, history.has_lowered_token) = (0, false);
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);
@@ -856,13 +864,7 @@ impl Acquisition {
     /// Prepares a lower token, if the round was lost because its token was too high and there is a lower one. The token may have
     /// come from a single node, whose clock or counter is far ahead.
     fn lower_token(&mut self, cx: &Context, round: &Round) -> bool {
-        let refusals = self.history().refusals.iter();
-        let too_high: NodeSet = refusals
-            .filter(|it| it.at >= round.started && it.problem == Problem::TokenTooHigh)
-            .map(|it| it.node)
-            .collect();
-        let others = round.held_on().union(round.failed).difference(too_high);
-        if too_high.is_empty() || !round.group.suffices_without(others) {
+        if !self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh) {
             return false;
         }
         let adopted = self.request.adopts.and_then(|it| it.token);
@@ -871,8 +873,25 @@ impl Acquisition {
             return false;
         }
         let history = self.history_mut();
-        (history.highest_counter, history.too_high) = (least, round.token);
+        (history.highest_counter, history.has_lowered_token) = (least, true);
         true
+    }
+
+    /// Whether the round was lost because the grant of a node in quarantine did not count, and that node votes again. Its clock
+    /// may have seemed wrong only until a further node connected.
+    fn has_voter_back(&self, cx: &Context, round: &Round) -> bool {
+        self.is_lost_only_by(round, |it| {
+            matches!(it.problem, Problem::Quarantined(_)) && cx.nodes.granting.contains(it.node)
+        })
+    }
+
+    /// Whether a lost round could have won without its refusals of this kind.
+    fn is_lost_only_by(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> bool {
+        let refusals = self.history().refusals.iter();
+        let refusals = refusals.filter(|it| it.at >= round.started && is_kind(it));
+        let nodes: NodeSet = refusals.map(|it| it.node).collect();
+        let others = round.held_on().union(round.failed).difference(nodes);
+        !nodes.is_empty() && round.group.suffices_without(others)
     }
 
     /// Whether a client that adopts a lock has to give up. If several clients do that at the same time, each may have some of the

@@ -5,7 +5,6 @@ use super::deleted_key::FormerOwner;
 use super::refusals::Refusals;
 use super::round::Round;
 use crate::nodes::id::NodeSet;
-use crate::token::FencingToken;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -21,10 +20,10 @@ pub(crate) struct History {
     pub(super) former_owner: FormerOwner,
     /// The highest counter that a node may have for the key, as far as this lock knows.
     pub(super) highest_counter: Option<u64>,
-    /// A token that too many nodes have found too high since the last pause.
-    pub(super) too_high: Option<FencingToken>,
-    /// How many rounds since the last pause were lost only because the token was too low or too high.
-    pub(super) wrong_tokens: u32,
+    /// Since the last pause, a round was repeated because its token was too high.
+    pub(super) has_lowered_token: bool,
+    /// How many rounds since the last pause were repeated at once, mostly because the token was too low.
+    pub(super) repeats: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
     pub(super) slow: NodeSet,
 }
@@ -38,8 +37,8 @@ impl History {
         unreplicated: Refusals::NONE,
         former_owner: FormerOwner::NONE,
         highest_counter: None,
-        too_high: None,
-        wrong_tokens: 0,
+        has_lowered_token: false,
+        repeats: 0,
         slow: NodeSet::EMPTY,
     };
 }

@@ -267,7 +267,8 @@ fn a_token_too_far_ahead_costs_the_vote_and_leaves_no_key() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
 
-const HOUR: u64 = 3_600_000_000;
+/// 100 days in µs: much more than a node accepts, although the longest lease is 50 days here.
+const FAR: u64 = 8_640_000_000_000;
 
 /// Answers the next round with these votes, after the releases of the last one. Returns its token.
 fn vote(world: &mut World, votes: &[Said]) -> u64 {
@@ -280,18 +281,18 @@ fn vote(world: &mut World, votes: &[Said]) -> u64 {
     round.token.expect("a token").get()
 }
 
-/// The clock of the first node was an hour ahead once. The third node is the slowest.
+/// The clock of the first node was far ahead once. The third node is the slowest.
 #[test]
 fn one_counter_far_ahead_does_not_block_the_key() {
-    let ahead = || Said::TokenTooLow(EPOCH + HOUR);
+    let ahead = || Said::TokenTooLow(EPOCH + FAR);
     for third in [Said::Done, Said::ConnectionLost] {
         let mut world = world(&[0, 0, 0]);
         world.acquire(Wait::Try);
         vote(&mut world, &[ahead(), Said::Done]);
         world.run_to(5);
         let refused = [Said::Done, Said::TokenTooHigh, Said::TokenTooHigh];
-        assert_eq!(vote(&mut world, &refused), EPOCH + HOUR + 1);
-        assert!(vote(&mut world, &[ahead(), Said::Done]) < EPOCH + HOUR);
+        assert_eq!(vote(&mut world, &refused), EPOCH + FAR + 1);
+        assert!(vote(&mut world, &[ahead(), Said::Done]) < EPOCH + FAR);
         let round = world.last.clone().unwrap();
         world.run_to(100);
         world.no_event();
@@ -318,7 +319,7 @@ fn a_fast_clock_that_connects_first_does_not_fail_a_single_try() {
         };
         world.ready_with(index, info);
     };
-    connect(&mut world, 0, HOUR);
+    connect(&mut world, 0, FAR);
     let first = world.command(Operation::Acquire);
     for index in [1, 2] {
         connect(&mut world, index, 0);
@@ -326,7 +327,7 @@ fn a_fast_clock_that_connects_first_does_not_fail_a_single_try() {
         assert_eq!(command.token, first.token);
         world.answer(index, &command, Said::TokenTooHigh);
     }
-    assert!(vote(&mut world, &[Said::Done, Said::Done]) < EPOCH + HOUR);
+    assert!(vote(&mut world, &[Said::Done, Said::Done]) < EPOCH + FAR);
     while let Some(event) = world.poll_event() {
         if !matches!(event, Event::Node(_)) {
             acquired(event);

@@ -542,6 +542,22 @@ fn one_slow_clock_does_not_cost_the_quorum() {
     }
 }
 
+#[test]
+fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 1, HOUR_US, 9_999);
+    world.acquire(Wait::Try);
+    let to_right = world.command(Operation::Acquire);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    let to_slow = world.command(Operation::Acquire);
+    world.answer(1, &to_right, Said::Done);
+    connect_ahead(&mut world, 2, HOUR_US, 9_999);
+    world.command(Operation::Acquire);
+    world.answer(0, &to_slow, Said::Done);
+    world.command(Operation::Release);
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
+}
+
 /// The keys of the second node have expired early. They do not come back if a clock changes later.
 #[test]
 fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
