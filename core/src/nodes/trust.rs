@@ -242,16 +242,15 @@ impl Nodes {
 
     /// Lets a node vote, unless there is another reason against it.
     fn trust_again(&mut self, now: Instant, node: NodeId) {
-        let kept_out = self
-            .entries
-            .get(node.index())
-            .and_then(|entry| entry.kept_out);
-        match kept_out.filter(|(_, _, until)| *until > now) {
-            Some((cause, since, until)) => {
-                let cause = cause.after(now.duration_since(since));
-                self.quarantine(now, node, cause, until.duration_since(now));
-            }
-            None => self.set_trust(node, Trust::Trusted),
+        let Some(entry) = self.entries.get_mut(node.index()) else {
+            return;
+        };
+        if let Some((cause, since, until)) = entry.kept_out.filter(|(_, _, until)| *until > now) {
+            let cause = cause.after(now.duration_since(since));
+            self.quarantine(now, node, cause, until.duration_since(now));
+        } else {
+            (entry.kept_out, entry.suspect) = (None, None);
+            self.set_trust(node, Trust::Trusted);
         }
     }
 

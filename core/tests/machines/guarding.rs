@@ -543,6 +543,23 @@ fn one_slow_clock_does_not_cost_the_quorum() {
 }
 
 #[test]
+fn a_quarantine_that_is_over_does_not_keep_a_clock_from_being_cleared() {
+    for jumper in [1, 2] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        connect_ahead(&mut world, jumper, 0, 9_999);
+        world
+            .set
+            .handle_clock(world.now, node(jumper), clock(&world, HOUR_US));
+        run_to(&mut world, 100_000);
+        world.down(jumper);
+        for (index, ahead) in [0, HOUR_US, HOUR_US].into_iter().enumerate() {
+            connect_ahead(&mut world, index, ahead, 9_999);
+        }
+        assert_eq!(world.set.problem(node(1)), None, "{jumper}");
+    }
+}
+
+#[test]
 fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
     let mut world = guarded(3, RestartCheck::Uptime);
     connect_ahead(&mut world, 1, HOUR_US, 9_999);
