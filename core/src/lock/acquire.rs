@@ -37,7 +37,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Detached, Wait};
-use crate::time::Instant;
+use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
@@ -676,10 +676,16 @@ impl Acquisition {
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
         // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
         let adopts = self.request.adopts.is_some();
-        // a single try has no later round, and an old key on a minority of the nodes must not make it fail
-        let is_last = self.request.wait == Wait::Try && !round.held_on().is_empty();
         let late = match &self.history {
-            _ if is_patient && (adopts || is_last) => NodeSet::EMPTY,
+            _ if is_patient && adopts => NodeSet::EMPTY,
+            // a single try has no later round, and an old key on a minority of the nodes must not make it fail
+            Some(it)
+                if is_patient
+                    && self.request.wait == Wait::Try
+                    && has_only_old_keys(&it.refusals, round, self.request.ttl) =>
+            {
+                NodeSet::EMPTY
+            }
             // if we gave up deleted keys, other waiters would take that for a release by their owner
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
             Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
@@ -864,7 +870,8 @@ impl Acquisition {
     /// Prepares a lower token, if the round was lost because its token was too high and there is a lower one. The token may have
     /// come from a single node, whose clock or counter is far ahead.
     fn lower_token(&mut self, cx: &Context, round: &Round) -> bool {
-        if !self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh) {
+        let is_too_high = |it: &LastRefusal| it.problem == Problem::TokenTooHigh;
+        if round.group.suffices_without(round.failed) || !self.is_lost_only_by(round, is_too_high) {
             return false;
         }
         let adopted = self.request.adopts.and_then(|it| it.token);
@@ -1228,4 +1235,15 @@ impl Acquisition {
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
     }
+}
+
+/// Whether other owners block nodes of a round, and only with keys that are too old to be those of a try that waits for a slow
+/// node. If tries waited behind each other, a series of them could block a free lock without end.
+fn has_only_old_keys(refusals: &Refusals, round: &Round, ttl: Ttl) -> bool {
+    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
+    let is_old = |node| match refusals.of(node).map(|it| &it.problem) {
+        Some(Problem::Held(left)) => left.is_none_or(|left| !young.contains(&left)),
+        _ => false,
+    };
+    !round.held_on().is_empty() && round.held_on().iter().all(is_old)
 }

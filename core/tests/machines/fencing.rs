@@ -343,7 +343,7 @@ fn a_single_try_waits_for_a_slow_node_if_an_old_key_blocks_another() {
     for answers in [true, false] {
         let mut world = world(&[0, 0, 0]);
         world.acquire(Wait::Try);
-        vote(&mut world, &[held(500), Said::Done]);
+        vote(&mut world, &[held(100), Said::Done]);
         let round = world.last.clone().unwrap();
         world.run_to(399);
         world.no_event();
@@ -355,6 +355,36 @@ fn a_single_try_waits_for_a_slow_node_if_an_old_key_blocks_another() {
             failure(world.event());
         }
     }
+}
+
+/// The key may belong to another try that waits for the same frozen node. A series of such tries would block the lock without end.
+#[test]
+fn a_single_try_does_not_wait_for_a_slow_node_behind_a_young_key() {
+    let mut world = world(&[0, 0, 0]);
+    world.acquire(Wait::Try);
+    vote(&mut world, &[held(600), Said::Done]);
+    world.run_to(20);
+    failure(world.event());
+}
+
+/// Two nodes would grant the high token, if one of them were free.
+#[test]
+fn a_token_is_not_lowered_for_a_minority() {
+    let mut world = world(&[0, 0, 0]);
+    world.acquire(Wait::Try);
+    vote(
+        &mut world,
+        &[
+            Said::TokenTooLow(EPOCH + FAR),
+            Said::TokenTooLow(EPOCH + FAR),
+        ],
+    );
+    vote(&mut world, &[held(500), Said::Done, Said::TokenTooHigh]);
+    let reason = failure(world.event()).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
 }
 
 #[test]
