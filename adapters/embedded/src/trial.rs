@@ -63,6 +63,7 @@ pub enum Mistake {
     WaitsForOneNode,
 }
 
+const KEY: &str = "trial";
 /// The lease is so short that a lock that is held for `LONG` must be renewed.
 const LEASE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_millis(2_500);
@@ -108,7 +109,10 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     // The loop renews in time, as we know now. If it does not with a frozen node, it waits for that node.
     let servers = &start(3)?;
     let (seen, _) = with_thaw(servers, frozen, |_until_the_end| {
-        try_once(&mut run, servers, LONG, freeze_last)
+        try_once(&mut run, servers, LONG, |servers| {
+            await_second_node(servers);
+            freeze_last(servers);
+        })
     });
     seen?.check(LONG, |_| Mistake::WaitsForOneNode)?;
     let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
@@ -157,6 +161,16 @@ fn with_thaw<T>(
     })
 }
 
+/// Waits until the second node has the lock. The loop may have got it from the other two first, and then it needs both of them
+/// to renew it.
+fn await_second_node(servers: &[Server]) {
+    let (key, began) = (Bytes::from(KEY), Instant::now());
+    let lacks_lock = |server: &Server| server.look(&key).is_none_or(|it| it.value.is_none());
+    while servers.get(1).is_some_and(lacks_lock) && began.elapsed() < LEASE {
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
 fn start(nodes: u64) -> io::Result<Vec<Server>> {
     let start = |index| {
         let run_id = Incarnation::from_seed(index);
@@ -175,7 +189,7 @@ fn try_once(
 ) -> Result<Seen, Mistake> {
     let task = Trial {
         nodes: servers.iter().map(Server::address).collect(),
-        key: "trial".into(),
+        key: KEY.into(),
         lease: LEASE,
         hold,
     };
