@@ -138,7 +138,7 @@ impl LockProgress {
         self.ended.or(expired)
     }
 
-    /// Returns the cause if it is a loss, and the first one that is reported for this lock.
+    /// Returns the cause if it is a loss. It does so only once, so that each loss is reported once.
     pub(crate) fn first_loss(&mut self, cause: Option<LostCause>) -> Option<LostCause> {
         let loss = cause.filter(|cause| cause.is_loss() && !self.is_loss_reported);
         self.is_loss_reported |= loss.is_some();

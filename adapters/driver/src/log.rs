@@ -47,7 +47,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             failed = list(it.failed), errors = errors(), "lease not renewed; the lock is held until the log says `lock lost`"
         ),
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
-        // see `loss`
+        // the task calls `loss` for it
         Event::Lost(_) => {}
         Event::Released(it) => match it.verdict {
             Verdict::Verified => debug!(key = %key(), "lock released"),

@@ -45,7 +45,7 @@ use crate::wire::reply::{AcquireReply, CommandError};
 
 /// The most rounds in a row that the client repeats at once, mostly because only its token was wrong. Usually one repeat is enough. It
 /// takes more if other clients take and release the lock at the same time.
-const MOST_TOKENS: u32 = 8;
+const MOST_REPEATS: u32 = 8;
 
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 const SLOW_NODE: Duration = Duration::from_millis(400);
@@ -836,7 +836,7 @@ impl Acquisition {
             let history = self.history_mut();
             history.repeats += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
-            if in_time && history.repeats <= MOST_TOKENS {
+            if in_time && history.repeats <= MOST_REPEATS {
                 // the lock was free, so the new round follows at once, within the time of this one
                 history.last_round = Some(round);
                 return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
@@ -1237,8 +1237,8 @@ impl Acquisition {
     }
 }
 
-/// Whether other owners block nodes of a round, and only with keys that are too old to be those of a try that waits for a slow
-/// node. If tries waited behind each other, a series of them could block a free lock without end.
+/// Whether other owners block nodes of a round, and all their keys are old. A young key may belong to another try that waits for a
+/// slow node. If tries waited behind each other, a series of them could block a free lock without end.
 fn has_only_old_keys(refusals: &Refusals, round: &Round, ttl: Ttl) -> bool {
     let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
     let is_old = |node| match refusals.of(node).map(|it| &it.problem) {

@@ -396,7 +396,7 @@ impl Nodes {
 
     fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            // other clocks can refute this cause only, and only if the node has no second one
+            // other clocks can clear the node, unless there is a second reason against it
             let is_refutable =
                 matches!(cause, QuarantineCause::ClockApart(_)) && entry.kept_out.is_none();
             entry.suspect = entry.clock.filter(|_| is_refutable);
