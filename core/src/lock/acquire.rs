@@ -894,24 +894,24 @@ impl Acquisition {
 
     /// Whether a lost round could have won without its refusals of this kind.
     fn is_lost_only_by(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> bool {
-        let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|it| it.at >= round.started && is_kind(it));
-        let nodes: NodeSet = refusals.map(|it| it.node).collect();
+        let nodes = self.refusers(round, is_kind);
         let others = round.held_on().union(round.failed).difference(nodes);
         !nodes.is_empty() && round.group.suffices_without(others)
+    }
+
+    /// The nodes that have given a refusal of this kind in a round.
+    fn refusers(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> NodeSet {
+        let refusals = self.history().refusals.iter();
+        let refusals = refusals.filter(|it| it.at >= round.started && is_kind(it));
+        refusals.map(|it| it.node).collect()
     }
 
     /// Whether a client that adopts a lock has to give up. If several clients do that at the same time, each may have some of the
     /// nodes. A client without any node gives up, and so does one whose lock is gone on too many nodes, or has no lease any more.
     fn has_no_chance(&self, cx: &Context, round: &Round) -> bool {
-        let refusals = self.history().refusals.iter();
-        let gone = refusals
-            .filter(|it| it.at >= round.started && it.problem == Problem::NothingToAdopt)
-            .map(|it| it.node);
+        let gone = self.refusers(round, |it| it.problem == Problem::NothingToAdopt);
         let lease_ends = self.requested + self.request.ttl.as_duration();
-        !round.group.suffices_without(gone.collect())
-            || lease_ends <= cx.now
-            || round.may_hold().is_empty()
+        !round.group.suffices_without(gone) || lease_ends <= cx.now || round.may_hold().is_empty()
     }
 
     fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {
