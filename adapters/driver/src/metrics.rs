@@ -59,7 +59,7 @@ impl Metrics {
                 Verdict::Unverified { .. } => self.unverified += 1,
                 Verdict::ExpiredEarlier => self.expired += 1,
             },
-            // `Shared::report_loss` counts the losses
+            // `Shared::update_lock` counts the losses
             Event::Closed(_) | Event::Inspected(_) | Event::Lost(_) | Event::Node(_) => {}
         }
     }

@@ -268,14 +268,13 @@ impl ClientState {
         let last = self.with_core(|shared, now, wakers| {
             let lock = state.id();
             shared.locks.remove(&lock);
-            let mut loss = None;
-            state.progress.update(wakers, |it| {
+            let is_new_loss = shared.update_lock(state, wakers, |it| {
                 // the holder is told of a loss a little before the core reports it, and may drop its guard at once
-                loss = it.first_loss(it.lost(now));
+                let cause = it.lost(now);
                 it.end(LostCause::Released);
+                cause
             });
-            if let Some(cause) = loss {
-                shared.report_loss(state, cause);
+            if is_new_loss {
                 self.inbox.wake(wakers);
             }
             shared.core.cancel(now, lock);
@@ -457,19 +456,15 @@ impl Shared {
         }?;
         let error = |node| Some((node, self.core.last_error(node)?.clone()));
         let errors = failed.iter().filter_map(error).collect();
-        let mut loss = None;
-        state.progress.update(wakers, |it| {
+        self.update_lock(&state, wakers, |it| {
             it.apply(now, event, errors);
-            loss = if let Event::Lost(lost) = event {
+            if let Event::Lost(lost) = event {
                 // the holder may have called `release` after the end of its lease
-                it.first_loss(Some(lost.cause.into()))
+                Some(lost.cause.into())
             } else {
-                it.first_loss(it.ended)
-            };
+                it.ended
+            }
         });
-        if let Some(cause) = loss {
-            self.report_loss(&state, cause);
-        }
         let outcome = match event {
             Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
             Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),
@@ -485,9 +480,24 @@ impl Shared {
         Some(state)
     }
 
-    fn report_loss(&mut self, state: &LockState, cause: LostCause) {
-        self.metrics.lost += 1;
-        self.losses.push((state.keys.clone(), cause));
+    /// Changes the state of a lock. `change` returns why the lock has ended, if it has. If that is a new loss, this counts it,
+    /// keeps it for the log, and returns true.
+    fn update_lock(
+        &mut self,
+        state: &LockState,
+        wakers: &mut Wakers,
+        change: impl FnOnce(&mut LockProgress) -> Option<LostCause>,
+    ) -> bool {
+        let mut loss = None;
+        state.progress.update(wakers, |it| {
+            let cause = change(it);
+            loss = it.first_loss(cause);
+        });
+        if let Some(cause) = loss {
+            self.metrics.lost += 1;
+            self.losses.push((state.keys.clone(), cause));
+        }
+        loss.is_some()
     }
 
     /// Whether the task may run too late by itself: the core has work that is due earlier, or the task may sleep for long.
