@@ -370,16 +370,22 @@ fn a_single_try_outlasts_a_seed_without_slots_that_connects_later() {
     assert!(matches!(world.events()[..], [Event::Acquired(_)]));
 }
 
+/// The client holds `foo` on `b`, and its first renewal is due.
+fn renewing() -> World {
+    let mut world = World::halves();
+    let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
+    world.client.acquire(world.now, request).unwrap();
+    world.sent("b");
+    world.receive("b", DONE);
+    world.to(4_400);
+    world
+}
+
 /// A planned failover. If the new primary does not answer, the renewal fails soon, and is repeated.
 #[test]
 fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
     for connects in [true, false] {
-        let mut world = World::halves();
-        let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
-        world.client.acquire(world.now, request).unwrap();
-        world.sent("b");
-        world.receive("b", DONE);
-        world.to(4_400);
+        let mut world = renewing();
         world.sent("b");
         world.events();
         world.receive("b", &World::moved("c"));
@@ -958,12 +964,7 @@ fn a_release_of_several_keys_publishes_on_the_channel_of_the_slot() {
 
 #[test]
 fn a_renewal_reaches_a_node_that_imports_its_first_slot() {
-    let mut world = World::halves();
-    let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
-    world.client.acquire(world.now, request).unwrap();
-    world.sent("b");
-    world.receive("b", DONE);
-    world.to(4_400);
+    let mut world = renewing();
     assert!(world.sent("b").contains(script::EXTEND.sha));
     world.receive("b", &World::ask("c"));
     world.connect("c");

@@ -481,10 +481,8 @@ fn neither_a_new_connection_nor_an_armed_key_ends_the_quarantine_after_a_jump() 
 #[test]
 fn a_clock_far_from_the_others_costs_the_vote_once() {
     let mut world = guarded(3, RestartCheck::Uptime);
-    let hour = 3_600_000_000;
-    for (index, ahead) in [hour, 0, 0].into_iter().enumerate() {
-        let clock = Some(clock(&world, ahead));
-        world.ready_with(index, ServerInfo { clock, ..up(9_999) });
+    for (index, ahead) in [HOUR_US, 0, 0].into_iter().enumerate() {
+        connect_ahead(&mut world, index, ahead, 9_999);
     }
     let apart = quarantine(&world, 0);
     assert!(
@@ -495,9 +493,8 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(2)), None);
     run_to(&mut world, 30_302);
     assert_eq!(world.set.problem(node(0)), None, "stable, if wrong");
-    let clock = Some(clock(&world, hour));
     world.down(0);
-    world.ready_with(0, ServerInfo { clock, ..up(9_999) });
+    connect_ahead(&mut world, 0, HOUR_US, 9_999);
     assert_eq!(world.set.problem(node(0)), None, "the same life");
 }
 
@@ -606,10 +603,9 @@ fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
 #[test]
 fn a_clock_far_from_the_others_is_reported_once() {
     let mut world = guarded(3, RestartCheck::Uptime);
-    for (index, ahead) in [0, 0, 3_600_000_000].into_iter().enumerate() {
+    for (index, ahead) in [0, 0, HOUR_US].into_iter().enumerate() {
         while world.poll_event().is_some() {}
-        let clock = Some(clock(&world, ahead));
-        world.ready_with(index, ServerInfo { clock, ..up(9_999) });
+        connect_ahead(&mut world, index, ahead, 9_999);
     }
     assert!(matches!(world.poll_event(), Some(Event::Node(_))));
     assert_eq!(world.poll_event(), None);
