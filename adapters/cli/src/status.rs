@@ -3,9 +3,10 @@
 use core::fmt;
 
 use bytes::Bytes;
+use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
-    CommandError, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
+    CommandError, Fencing, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
 };
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -101,7 +102,8 @@ pub(crate) fn status(
         }
         if !unlock || kept.is_some() {
             // if this takes too long, the nodes count as the client knows them
-            let _ = timeout(left(), note_refused_writes(&mut nodes, &observer)).await;
+            let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
+            let _ = timeout(left(), probing).await;
         }
         let (lines, exit) = answer(&nodes, lock, votes_needed);
         // a node can delete a key even if it does not vote
@@ -115,27 +117,30 @@ pub(crate) fn status(
 }
 
 /// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
-/// Nor does it vote if this user may not read its clock.
-async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer) {
+/// Nor does it vote if this user can't read its clock or its token counters.
+async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fencing: Fencing) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
-    const CODES: [&[u8]; 5] = [
+    const CODES: [&[u8]; 6] = [
         b"CLUSTERDOWN The cluster is down",
         b"MISCONF",
         b"NOREPLICAS",
         b"OOM",
         b"READONLY",
+        b"WRONGTYPE",
     ];
     let refusal = |reply: Value<'_>| {
         let line = reply.as_error()?;
-        let lacks_time = line.starts_with(b"NOPERM") && text(line).contains("'time'");
-        let is_refused = lacks_time || CODES.iter().any(|code| line.starts_with(code));
+        let lacks = |command| line.starts_with(b"NOPERM") && text(line).contains(command);
+        let is_refused =
+            lacks("'time'") || lacks("'zscore'") || CODES.iter().any(|code| line.starts_with(code));
         is_refused.then(|| ServerError::new(line))
     };
     let mut probes = vec![PROBE.to_vec(), vec![b"TIME"]];
     probes.extend(observer.client.is_cluster().then(|| WITH_KEY.to_vec()));
+    probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
     let answers = observer.ask_all(async |mut node| node.call_all(&probes, refusal).await);
     for (name, answer) in answers.await {
         for error in answer.into_iter().flatten().flatten() {

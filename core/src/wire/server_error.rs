@@ -150,6 +150,9 @@ impl fmt::Display for ServerError {
         let hint = match self.message.split(' ').next() {
             Some("MOVED") => " (the node belongs to a Redis Cluster: give the client the cluster)",
             Some("NOAUTH") => " (give the client a password)",
+            Some("WRONGTYPE") if self.message.contains("wrong kind of value") => {
+                " (other data has the name of the lock, or the name quorlock:tokens)"
+            }
             _ => "",
         };
         f.write_str(hint)
@@ -286,6 +289,10 @@ mod tests {
         for (text, hint) in [
             ("NOAUTH Authentication required.", "a password"),
             ("MOVED 2121 127.0.0.1:17060", "a Redis Cluster"),
+            (
+                "WRONGTYPE Operation against a key holding the wrong kind of value",
+                "quorlock:tokens",
+            ),
         ] {
             let error = ServerError::new(text.as_bytes()).to_string();
             assert!(error.starts_with(text) && error.contains(hint), "{error}");

@@ -208,6 +208,22 @@ fn a_node_that_refuses_the_time_does_not_vote() {
     assert!(told.stdout.contains("'time'"), "{}", told.stdout);
 }
 
+/// The handshake only tries to write a counter, but the script for a contended lock also reads it.
+#[test]
+fn a_node_whose_counters_can_not_be_read_votes_only_without_fencing() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    Connection::to(&fleet[0]).order(&["SET", "quorlock:tokens", "text"]);
+    Connection::to(&fleet[1]).order(&["ACL", "SETUSER", "default", "-zscore"]);
+    let told = status(&fleet.urls(), &[]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    for words in ["quorlock:tokens", "'zscore'", "1 of 3 nodes vote"] {
+        assert!(told.stdout.contains(words), "{}", told.stdout);
+    }
+    let told = status(&fleet.urls(), &["--fencing", "off"]);
+    assert!(told.stdout.contains("3 of 3 nodes vote"), "{}", told.stdout);
+}
+
 #[test]
 fn a_node_that_refuses_all_writes_does_not_vote() {
     let _turn = turn::take();
