@@ -163,8 +163,9 @@ impl Clients {
         found.map(|(_, client)| client)
     }
 
-    /// Waits up to `patience` until all nodes have confirmed the releases. Returns the nodes that have not.
-    pub(crate) async fn close(self, patience: Duration) -> Vec<String> {
+    /// Waits up to `patience` until all nodes have confirmed the releases. Returns the nodes that have not, and logs them with
+    /// this `warning`.
+    pub(crate) async fn close(self, patience: Duration, warning: &str) -> Vec<String> {
         let closing = self.all.iter().map(|(_, client)| client.close(patience));
         let mut unconfirmed = Vec::new();
         for closed in join_all(closing).await {
@@ -173,10 +174,7 @@ impl Clients {
         // the clients have their own threads, so they may close before their last changes are reported
         join_all(self.reporters).await;
         if !unconfirmed.is_empty() {
-            tracing::warn!(
-                nodes = unconfirmed.join(", "),
-                "release not confirmed: these nodes may keep the key until its lease ends"
-            );
+            tracing::warn!(nodes = unconfirmed.join(", "), "{warning}");
         }
         unconfirmed
     }

@@ -27,6 +27,12 @@ use crate::supervise::{Ended, Supervisor};
 /// How long `quorlock` waits for all nodes to confirm the release.
 const CLOSE: Duration = Duration::from_secs(2);
 
+/// The warning about nodes that have not confirmed a release.
+const KEY_STAYS: &str = "release not confirmed: these nodes may keep the key until its lease ends";
+
+/// The warning about nodes that have not confirmed the mark of a job.
+const MARK_MISSING: &str = "mark not confirmed: these nodes may not know that the job is done";
+
 /// How long a slow stderr may delay the start of the command.
 const FIRST_LINES: Duration = Duration::from_millis(100);
 
@@ -124,11 +130,11 @@ async fn session(
                 keys: KeyNames(keys.clone()),
                 again_in: Millis(again_in),
             }));
-            clients.close(CLOSE).await;
+            clients.close(CLOSE, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
         }
         Err(failed) => {
-            clients.close(CLOSE).await;
+            clients.close(CLOSE, KEY_STAYS).await;
             return Err(failed);
         }
     };
@@ -152,9 +158,10 @@ async fn session(
     let extensions = guard.parts().iter().map(|part| part.extension().count);
     let extensions: Vec<u64> = extensions.collect();
     let succeeded = matches!(&ended, Ok(Ended::Held(status)) if status.success());
-    let mut is_unmarked = false;
+    let (mut is_unmarked, mut warning) = (false, KEY_STAYS);
     let release = match job.filter(|_| succeeded) {
         Some(job) => {
+            warning = MARK_MISSING;
             let rest = job.rest(guard.waited(), held);
             let release = guard.finish(rest).await;
             for part in &release.parts {
@@ -164,7 +171,9 @@ async fn session(
         }
         None => guard.release().await,
     };
-    let unconfirmed = clients.close(CLOSE.saturating_sub(done.elapsed())).await;
+    let unconfirmed = clients
+        .close(CLOSE.saturating_sub(done.elapsed()), warning)
+        .await;
     for (part, extensions) in release.parts.iter().zip(extensions) {
         let released = ReleasedLine::new(part, &unconfirmed, held, extensions);
         report.say(&RunEvent::Released(released));

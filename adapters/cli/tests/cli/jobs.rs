@@ -40,6 +40,24 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     }
 }
 
+/// The node has never had the key, so the warning must not say that it keeps it.
+#[test]
+fn a_job_names_the_node_that_lacks_its_mark() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    fleet[2].pause();
+    let outcome = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+    let mut lines = outcome.stderr.lines();
+    let warning = lines.find(|line| line.contains("may not know that the job is done"));
+    let node = fleet[2].address().to_string();
+    assert!(
+        warning.is_some_and(|it| it.contains(&node)),
+        "{}",
+        outcome.stderr
+    );
+}
+
 /// Such a mark can be gone before `quorlock` looks for it.
 #[test]
 fn a_short_mark_that_has_ended_is_no_failure() {
