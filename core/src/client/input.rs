@@ -151,7 +151,7 @@ impl Reader<'_> {
             Received::Reply(request, _, _) if self.found.out_of_step.is_some() => {
                 self.found.ignored.push(request);
             }
-            Received::Reply(NodeRequest::Asking, _, _)
+            Received::Reply(NodeRequest::Unchecked, _, _)
             | Received::Reply(NodeRequest::Login, Value::Simple(b"OK"), _) => {}
             Received::Reply(NodeRequest::Login, value, _) => {
                 self.found.out_of_step = Some(match value.as_error() {

@@ -606,8 +606,14 @@ impl CoreClient {
             return Err(Problem::Overloaded);
         }
         let was_idle = link.session.in_flight() == 0;
+        if matches!(
+            operation,
+            Operation::Acquire | Operation::Count | Operation::HandOver
+        ) {
+            link.pad_counters(now, &self.config);
+        }
         if command.asking {
-            link.session.send(now, NodeRequest::Asking, ASKING);
+            link.session.send(now, NodeRequest::Unchecked, ASKING);
         }
         match operation {
             Operation::Subscribe => link.session.send_subscribe(now, request, &self.scratch),
@@ -741,7 +747,7 @@ impl CoreClient {
     fn drop_requests(&mut self, node: NodeId, unanswered: impl Iterator<Item = NodeRequest>) {
         for request in unanswered {
             match request {
-                NodeRequest::Asking | NodeRequest::Login => {}
+                NodeRequest::Unchecked | NodeRequest::Login => {}
                 NodeRequest::Lock(command) | NodeRequest::Replicated(command) => {
                     self.lose_command(node, command);
                 }

@@ -3,12 +3,17 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use bytes::BytesMut;
+use quorlock_resp::encode;
+
 use super::Session;
-use crate::config::{Credentials, NodeConfig, Timing};
+use crate::config::{Config, Credentials, NodeConfig, Timing};
 use crate::nodes::id::Conn;
 use crate::time::Instant;
+use crate::token::Fencing;
 use crate::util::random::Random;
 use crate::wire::command::{CommandId, Operation};
+use crate::wire::key_names::{COUNTERS, PADDING};
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
 
@@ -19,8 +24,6 @@ const LAST_CHANCE: Duration = Duration::from_millis(100);
 /// What a client sends over a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
-    /// `ASKING`. If it fails, the next command fails as well.
-    Asking,
     /// `AUTH` on a connection that is in use.
     Login,
     /// A command of a lock.
@@ -33,6 +36,8 @@ pub(crate) enum NodeRequest {
     Replicated(CommandId),
     /// The question of which node of the cluster has which slots.
     Slots,
+    /// A command whose answer does not matter. If `ASKING` fails, for example, the next command fails as well.
+    Unchecked,
 }
 
 /// The connection to one node, with the attempts to replace it.
@@ -50,6 +55,8 @@ pub(crate) struct Link {
     pub(crate) joined: VecDeque<CommandId>,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
+    /// How many commands may have raised a token counter. It wraps around.
+    counted: u8,
     /// How many connections have failed in a row without lasting for a while.
     failures: u32,
     /// When the last handshake was done.
@@ -107,6 +114,7 @@ impl Link {
             replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
             probed: None,
+            counted: 0,
             phase: LinkPhase::Waiting,
             granted: VecDeque::new(),
             open_waits: 0,
@@ -121,6 +129,19 @@ impl Link {
     pub(crate) fn ask_for_replicas(&mut self, now: Instant, question: &[u8]) {
         self.open_waits += 1;
         self.session.send(now, NodeRequest::Replicas, question);
+    }
+
+    /// Call this before a command that may raise a token counter. It adds the [`PADDING`] to the counters: not for the first few
+    /// locks, where it would cost more than it saves, and again now and then, because the server may have lost it. A cluster has a
+    /// set for each slot, and there the plain list saves memory.
+    pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
+        self.counted = self.counted.wrapping_add(1);
+        let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;
+        if self.counted == 16 && config.fencing == Fencing::On && !in_cluster() {
+            let mut command = BytesMut::new();
+            encode::command(&mut command, &[b"ZADD", COUNTERS, b"0", PADDING]);
+            self.session.send(now, NodeRequest::Unchecked, &command);
+        }
     }
 
     /// Whether there is a connection, or an attempt at one.

@@ -21,6 +21,11 @@ pub(crate) const QUEUE: &[u8] = b":quorlock-queue";
 /// The channel on which a node reports that a lock is free.
 pub(crate) const CHANNEL: &[u8] = b":quorlock-free";
 
+/// A member of [`COUNTERS`] that is no counter. A server stores a sorted set of up to 128 short members as a plain list, in which
+/// `ZADD` takes up to five times as long. A member of more than 64 bytes prevents that (`zset-max-listpack-value`).
+pub(crate) const PADDING: &[u8] =
+    b"this member is long, so that the server does not store the set as a plain list";
+
 /// The name of the counter for `key`: four hexadecimal digits. Several keys share a counter.
 #[must_use]
 pub fn counter(key: &[u8]) -> [u8; 4] {

@@ -674,3 +674,28 @@ fn credentials_that_change_during_a_handshake_are_used_after_it() {
         "no login with the new password"
     );
 }
+
+/// A long member keeps the server from storing the counters as a plain list. The server may lose it, so it is sent again.
+#[test]
+fn a_client_that_takes_many_locks_pads_the_counters() {
+    for (fencing, expected) in [(Fencing::On, &[15, 271][..]), (Fencing::Off, &[])] {
+        let mut wire = Wire::ready(Config {
+            fencing,
+            ..config(1)
+        });
+        let mut padded = Vec::new();
+        for number in 0..300 {
+            let request = AcquireRequest::new(format!("key-{number}"), Ttl::from_millis(10_000));
+            wire.client.acquire(wire.now, request).unwrap();
+            if let [zadd, _acquire] = &commands(wire.sent().as_bytes())[..] {
+                assert_eq!(zadd[..3], ["ZADD", "quorlock:tokens", "0"]);
+                assert!(zadd[3].len() > 64);
+                padded.push(number);
+                wire.receive("-OOM it does not matter\r\n");
+            }
+            wire.receive("*3\r\n:1\r\n:0\r\n:1\r\n");
+            assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+        }
+        assert_eq!(padded, expected);
+    }
+}
