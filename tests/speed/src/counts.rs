@@ -11,9 +11,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
+use futures_util::future::join_all;
 use quorlock_driver::{Builder, Client, Fencing};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Make, Options, Server};
+use quorlock_tokio::TokioRuntime;
 use tempfile::tempdir;
 use tokio::task::JoinSet;
 
@@ -21,7 +23,7 @@ use crate::commands::Commands;
 use crate::figures::table;
 use crate::in_memory::InMemory;
 use crate::raw;
-use crate::subject::client;
+use crate::subject::{client, urls};
 
 /// Pairs of a shorter and a longer run: their difference leaves out what happens once.
 const PAIRS: [usize; 2] = [640, 1_920];
@@ -33,12 +35,15 @@ const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
     (5, 1, 98_000.0, 2.1),
 ];
 
-/// Instructions that a pair may take on a node.
-const fn on_node(make: Make) -> f64 {
+/// How many locks a client takes together, so that it combines their commands.
+const TOGETHER: usize = 64;
+
+/// Instructions that a pair may take on a node: of a single lock, and of one among [`TOGETHER`].
+const fn on_node(make: Make) -> [f64; 2] {
     match make {
-        Make::Redis7 => 58_000.0,
-        Make::Redis8 => 64_000.0,
-        Make::Valkey9 => 80_000.0,
+        Make::Redis7 => [58_000.0, 28_000.0],
+        Make::Redis8 => [64_000.0, 31_000.0],
+        Make::Valkey9 => [80_000.0, 33_000.0],
     }
 }
 
@@ -69,14 +74,28 @@ pub(crate) fn in_client(broken: &mut bool) -> String {
 
 /// A table for a node of this make.
 pub(crate) fn on_server(make: Make, program: &Path, broken: &mut bool) -> String {
-    let kinds = [None, Some(Fencing::On), Some(Fencing::Off)];
-    let [plain, fenced, unfenced] = kinds.map(|kind| server_pair(program, kind).round());
+    let repeat = |commands: &dyn Fn(&[Server]) -> Commands| {
+        server_pair(program, |server, pairs| {
+            raw::exactly(&server[0], &commands(server), pairs);
+        })
+    };
+    let plain = repeat(&Commands::plain);
+    let [fenced, unfenced] = [Fencing::On, Fencing::Off]
+        .map(|fencing| repeat(&|server| Commands::of_quorlock(server, fencing)));
+    let combined = server_pair(program, take_together);
+    let [most_fenced, most_combined] = on_node(make);
     let row = vec![
         plain.to_string(),
-        checked(fenced, on_node(make), broken),
+        checked(fenced, most_fenced, broken),
         unfenced.to_string(),
+        checked(combined, most_combined, broken),
     ];
-    let heads = ["plain commands", "quorlock", "quorlock, no fencing"];
+    let heads = [
+        "plain commands",
+        "quorlock",
+        "quorlock, no fencing",
+        "quorlock, 64 locks together",
+    ];
     format!(
         "Instructions on a node for a pair of acquire and release:\n\n{}",
         table(&heads, &[row])
@@ -141,8 +160,28 @@ async fn take(client: Client, task: usize, pairs: usize) {
     }
 }
 
-/// Runs a server under valgrind, and sends it pairs of commands.
-fn server_pair(program: &Path, fencing: Option<Fencing>) -> f64 {
+/// Acquires [`TOGETHER`] locks at once, and then releases them at once. The client shares the thread of its callers, so it always
+/// combines the same commands.
+fn take_together(server: &[Server], pairs: usize) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.expect("a runtime").block_on(async {
+        let builder = Builder::new(|| Ok(Arc::new(TokioRuntime::current()?)));
+        let client = client(builder, &urls(server));
+        // a server under valgrind takes its time
+        let ready = client.ready(Duration::from_mins(1)).await;
+        ready.expect("a node that votes");
+        for _ in 0..pairs / TOGETHER {
+            let locks = (0..TOGETHER).map(|task| client.lock(format!("raw:{task:05}")).acquire());
+            let guards = join_all(locks).await.into_iter();
+            join_all(guards.map(|guard| guard.expect("a lock").release())).await;
+        }
+    });
+}
+
+/// Runs a server under valgrind. `send` lets it execute this many pairs.
+fn server_pair(program: &Path, send: impl Fn(&[Server], usize)) -> f64 {
     let runs = PAIRS.map(|pairs| {
         let directory = tempdir().expect("a directory");
         let script = directory.path().join("server");
@@ -155,11 +194,7 @@ fn server_pair(program: &Path, fencing: Option<Fencing>) -> f64 {
         let server = [Server::start(
             &Options::new().with_binary(script).with_line("hz 1"),
         )];
-        let commands = match fencing {
-            None => Commands::plain(&server),
-            Some(fencing) => Commands::of_quorlock(&server, fencing),
-        };
-        raw::exactly(&server[0], &commands, pairs);
+        send(&server, pairs);
         // it closes the connection without an answer
         let _ = Connection::to(&server[0]).try_call(&["SHUTDOWN", "NOSAVE"]);
         while !server[0].log().contains("Collected :") {
@@ -167,5 +202,5 @@ fn server_pair(program: &Path, fencing: Option<Fencing>) -> f64 {
         }
         collected(&server[0].log())
     });
-    (runs[1] - runs[0]) / (PAIRS[1] - PAIRS[0]) as f64
+    ((runs[1] - runs[0]) / (PAIRS[1] - PAIRS[0]) as f64).round()
 }
