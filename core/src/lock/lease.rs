@@ -717,7 +717,11 @@ impl Lease {
     /// A node votes again while the lock is held.
     pub(crate) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
         let votes = cx.nodes.voting.contains(node);
-        if !votes || !cx.topology.concerns(self.keys.first(), node) {
+        // a node that imports the key does not have its slot yet
+        let imports = |it: &mut Renewal| it.redirects.asking && it.group.voters.contains(node);
+        let is_voter = cx.topology.concerns(self.keys.first(), node)
+            || self.open_renewal().is_some_and(imports);
+        if !votes || !is_voter {
             return;
         }
         let needs_renewal = self.upkeep.failures > 0 || !self.may_hold.contains(node);
@@ -759,7 +763,7 @@ impl Lease {
         let fresh = renewal.retarget(to, cx.nodes.connected);
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
-        if !asking && cx.nodes.awaited.contains(to) {
+        if cx.nodes.awaited.contains(to) {
             // `on_voter_back` asks the node when it is connected; the timer ends this wait
             let pause = cx.config.timing.retry.pause(u32::MAX);
             self.renew_at = self.renew_at.min(cx.now + pause);

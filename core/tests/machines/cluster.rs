@@ -381,21 +381,26 @@ fn renewing() -> World {
     world
 }
 
-/// A planned failover. If the new primary does not answer, the renewal fails soon, and is repeated.
+/// A planned failover, or the first slot of a new shard. If the new primary does not answer, the renewal is soon repeated.
 #[test]
 fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
-    for connects in [true, false] {
+    let redirects = [World::moved("c"), World::ask("c")];
+    for (redirect, connects) in redirects.iter().flat_map(|it| [(it, true), (it, false)]) {
         let mut world = renewing();
         world.sent("b");
         world.events();
-        world.receive("b", &World::moved("c"));
+        world.receive("b", redirect);
         assert_eq!(world.events(), []);
         if connects {
             world.connect("c");
-            assert!(world.sent("c").contains(script::EXTEND.sha));
+            let sent = world.sent("c");
+            assert!(sent.contains(script::EXTEND.sha));
+            assert_eq!(sent.starts_with(ASKING), redirect.starts_with("-ASK"));
         } else {
             world.to(4_600);
-            assert!(matches!(world.events()[..], [Event::ExtendFailed(_)]));
+            // after `ASK`, the slot is still on the former node
+            let has_failed = matches!(world.events()[..], [Event::ExtendFailed(_)]);
+            assert!(has_failed || world.sent("b").contains(script::EXTEND.sha));
         }
     }
 }
@@ -968,6 +973,8 @@ fn a_renewal_reaches_a_node_that_imports_its_first_slot() {
     assert!(world.sent("b").contains(script::EXTEND.sha));
     world.receive("b", &World::ask("c"));
     world.connect("c");
+    world.sent("c");
+    world.receive("c", "+OK\r\n-TRYAGAIN\r\n");
     world.to(4_401);
     let asked = world.asker().unwrap_or("c");
     world.tell_slots(asked, &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
