@@ -160,6 +160,20 @@ impl CoreClient {
         } else {
             self.want_slots_later();
         }
+        // without a map, the locks ask this node, and follow its redirects
+        for other in self.locks.cx.nodes.members {
+            let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
+            if is_new && (other == node || !self.waits_for_map(other)) {
+                self.offer_to_locks(other);
+            }
+        }
+    }
+
+    /// Whether this is a seed that the locks must not use yet. The cluster may know it under an address that the client can't
+    /// reach. Then the client would drop the seed when the map arrives, and could not renew a lock from it.
+    pub(super) fn waits_for_map(&self, node: NodeId) -> bool {
+        let has_no_map = self.cluster.as_ref().is_some_and(|it| it.owners.is_empty());
+        has_no_map && self.locks.cx.nodes.info(node).is_none()
     }
 
     fn is_ready(&self, node: NodeId) -> bool {

@@ -68,15 +68,12 @@ impl CoreClient {
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
             link.succeed(now);
-            let info = link.session.info().clone();
             if let Some(credentials) = link.next_login.take() {
                 self.set_credentials(now, node, credentials);
             }
             self.watch(node);
-            self.locks.handle_node(now, node, NodeState::Ready(info));
-            if let Some(same @ Problem::SameServer(_)) = self.locks.problem(node) {
-                // the client connects again after a pause: the name may lead to another server by then
-                self.cut(node, same);
+            if !self.waits_for_map(node) {
+                self.offer_to_locks(node);
             }
             self.want_slots(now);
         }
@@ -93,6 +90,19 @@ impl CoreClient {
                 self.find_seeds();
             }
             self.on_slots(node, ranges);
+        }
+    }
+
+    /// Tells the locks that they can use this node.
+    pub(super) fn offer_to_locks(&mut self, node: NodeId) {
+        let Some(link) = self.links.get(node.index()) else {
+            return;
+        };
+        let state = NodeState::Ready(link.session.info().clone());
+        self.locks.handle_node(self.locks.cx.now, node, state);
+        if let Some(same @ Problem::SameServer(_)) = self.locks.problem(node) {
+            // the client connects again after a pause: the name may lead to another server by then
+            self.cut(node, same);
         }
     }
 }
@@ -195,7 +205,7 @@ impl Reader<'_> {
                 self.found.redirects.push((command, redirect));
                 return None;
             }
-            // `MOVED 5 :0`: the node has lost the address of the other one
+            // the node has lost the address of the other one (`MOVED 5 :0`), or names its own
             let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
             if leads_nowhere {
@@ -204,7 +214,7 @@ impl Reader<'_> {
                 {
                     CommandError::Refused(ServerError::new(b"TRYAGAIN no address for this slot"))
                 } else {
-                    CommandError::NotSent(Problem::Moving)
+                    CommandError::NotSent(Problem::NoAddress)
                 };
                 return Some(Answer::none(command.operation, error));
             }

@@ -17,7 +17,7 @@ pub(crate) struct Redirect {
 }
 
 impl Redirect {
-    /// Reads an error of a node that was reached at `asked`; `None` if it is no redirect or names no endpoint.
+    /// Reads an error of a node that was reached at `asked`; `None` if it is no redirect, or names no other endpoint.
     pub(crate) fn read(error: &[u8], asked: &Endpoint) -> Option<Self> {
         let mut words = core::str::from_utf8(error).ok()?.split(' ');
         let asking = match words.next()? {
@@ -29,7 +29,7 @@ impl Redirect {
         // the last colon: an IPv6 address has no brackets here
         let (host, port) = words.next()?.rsplit_once(':')?;
         let to = Endpoint::told(host, port.parse().ok()?, asked)?;
-        Some(Self { slot, to, asking })
+        (to != *asked).then_some(Self { slot, to, asking })
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_leads_nowhere_is_no_redirect() {
-        let table: [&[u8]; 12] = [
+        let table: [&[u8]; 14] = [
             b"",
             b"MOVED",
             b"MOVED 5",
@@ -109,6 +109,8 @@ mod tests {
             b"MOVED -1 127.0.0.1:7000",
             b"MOVED 5 127.0.0.1",
             b"MOVED 5 127.0.0.1:0",
+            b"MOVED 5 10.0.0.9:7000",
+            b"MOVED 5 ?:7000",
             b"MOVED 5 127.0.0.1:65536",
             b"MOVED 5 \xff:7000",
             b"MOVED 5 \x1b[2J:7000",

@@ -3,6 +3,7 @@
 //! The client uses `CLUSTER SLOTS` instead of the newer `CLUSTER SHARDS`. All versions since 3.0 have it, it looks the same in
 //! both protocols, and the first node of a range is the primary.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorlock_resp::Value;
@@ -20,7 +21,7 @@ pub(crate) struct SlotRange {
     pub(crate) first: HashSlot,
     /// Part of the range.
     pub(crate) last: HashSlot,
-    /// `None` if the node has lost its address.
+    /// `None` if the node has lost its address, or shares it with another primary.
     pub(crate) primary: Option<Endpoint>,
 }
 
@@ -31,12 +32,31 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
         return Vec::new();
     };
     let ranges = entries.take(usize::from(HashSlot::COUNT));
-    let ranges: Option<_> = ranges.map(|entry| range(entry, asked)).collect();
-    ranges.unwrap_or_default()
+    let ranges: Option<Vec<_>> = ranges.map(|entry| range(entry, asked)).collect();
+    let ranges = ranges.unwrap_or_default();
+    // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
+    let port_on_that_host = |range: &SlotRange| {
+        let primary = range.primary.as_ref()?;
+        (primary.host == asked.host).then_some(primary.port)
+    };
+    let mut ids: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
+    for (range, id) in &ranges {
+        if let Some(port) = port_on_that_host(range) {
+            ids.entry(port).or_default().insert(id);
+        }
+    }
+    let is_shared = |port| ids.get(&port).is_some_and(|ids| ids.len() > 1);
+    let checked = ranges.into_iter().map(|(mut range, _)| {
+        if port_on_that_host(&range).is_some_and(is_shared) {
+            range.primary = None;
+        }
+        range
+    });
+    checked.collect()
 }
 
-/// `[first, last, [host, port, ..], replica..]`
-fn range(entry: Value<'_>, asked: &Endpoint) -> Option<SlotRange> {
+/// Reads `[first, last, [host, port, id, ..], replica..]`. Also returns the id of the primary.
+fn range<'a>(entry: Value<'a>, asked: &Endpoint) -> Option<(SlotRange, &'a [u8])> {
     let Value::Array(mut parts) = entry else {
         return None;
     };
@@ -52,12 +72,17 @@ fn range(entry: Value<'_>, asked: &Endpoint) -> Option<SlotRange> {
         (host == Value::Null).then_some("")?
     };
     let port = u16::try_from(integer(primary.next()?)?).ok()?;
+    let id = primary
+        .next()
+        .and_then(|id| id.as_bytes())
+        .unwrap_or_default();
     let primary = Endpoint::told(host, port, asked);
-    (first <= last).then_some(SlotRange {
+    let range = SlotRange {
         first,
         last,
         primary,
-    })
+    };
+    (first <= last).then_some((range, id))
 }
 
 fn slot(value: Value<'_>) -> Option<HashSlot> {
@@ -103,6 +128,13 @@ mod tests {
             let reply = format!("*1 *3 :5 :5 *3 {host} :9 $2 id");
             assert_eq!(words(&reply), ["5-5=seed:9"], "{host}");
         }
+    }
+
+    #[test]
+    fn two_primaries_can_not_have_one_address() {
+        let reply = "*4 *3 :0 :0 *3 _ :1 $1 a *3 :1 :1 *3 _ :1 $1 b \
+             *3 :2 :2 *3 _ :2 $1 c *3 :3 :3 *3 _ :2 $1 c";
+        assert_eq!(words(reply), ["0-0=", "1-1=", "2-2=seed:2", "3-3=seed:2"]);
     }
 
     #[test]

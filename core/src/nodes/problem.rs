@@ -41,6 +41,8 @@ pub enum Problem {
     NeedsInfo(Box<str>),
     /// The server refuses scripts, for this reason. Locks need them.
     NeedsScripts(Box<str>),
+    /// This node of a cluster does not have the hash slot of the key, and names no address for the node that has it.
+    NoAddress,
     /// The node does not have the lock that the request wants to adopt.
     NothingToAdopt,
     /// The key is free there, but another client is ahead in the queue. Its place ends after this time, unless it is renewed.
@@ -111,6 +113,7 @@ impl Problem {
             | Self::KeyDeleted
             | Self::Marked
             | Self::Moving
+            | Self::NoAddress
             | Self::NothingToAdopt
             | Self::NotNext(_)
             | Self::Overloaded
@@ -159,6 +162,10 @@ impl fmt::Display for Problem {
             }
             Self::Marked => f.write_str("it has marked the job as done"),
             Self::NothingToAdopt => f.write_str("it does not have the lock of the ticket"),
+            Self::NoAddress => f.write_str(
+                "it names no address for the primary of the key; if that lasts, check cluster-preferred-endpoint-type and \
+                 cluster-announce-hostname on the servers",
+            ),
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
             Self::NeedsScripts(words) => {
                 write!(

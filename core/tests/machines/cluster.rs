@@ -334,6 +334,42 @@ fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
     assert!(world.find("seed").is_some());
 }
 
+/// The cluster knows the seed under an address that the client can't reach, as behind a NAT. So a lock from the seed could be
+/// neither renewed nor released.
+#[test]
+fn a_seed_grants_nothing_before_it_has_named_the_primaries() {
+    for primary in ["seed", "unreachable"] {
+        let mut world = World::new(&["seed"]);
+        world.acquire("foo", Wait::Try);
+        world.connect("seed");
+        world.to(0);
+        assert_eq!(world.sent("seed"), SLOTS);
+        world.receive("seed", &World::slots(&[(0, 16_383, primary)]));
+        let is_asked = world.find("seed").is_some() && world.sent("seed").contains("foo");
+        assert_eq!(is_asked, primary == "seed");
+    }
+}
+
+/// Three primaries on different hosts announce no host, and the same port.
+#[test]
+fn primaries_without_addresses_of_their_own_are_reported() {
+    let mut world = World::new(&["a"]);
+    world.connect("a");
+    world.to(0);
+    let map = World::slots(&[(0, 8_191, "?"), (8_192, 16_383, "?")]);
+    world.receive("a", &map.replacen("id", "xy", 1));
+    assert!(!world.client.knows_all_slots());
+    world.events();
+    world.acquire("foo", Wait::Try);
+    assert!(world.sent("a").contains("foo"));
+    world.receive("a", &World::moved("?"));
+    let events = world.events();
+    let [Event::AcquireFailed(failed)] = &events[..] else {
+        panic!("{events:?}");
+    };
+    assert_eq!(failed.problems, [(world.node("a"), Problem::NoAddress)]);
+}
+
 /// The first seed was removed from the cluster, and still answers.
 #[test]
 fn a_single_try_outlasts_a_seed_without_slots() {
@@ -341,9 +377,9 @@ fn a_single_try_outlasts_a_seed_without_slots() {
     world.acquire("foo", Wait::Try);
     world.connect("removed");
     world.connect("a");
+    world.tell_slots("removed", &[]);
     assert!(world.sent("removed").contains("foo"));
     world.receive("removed", "-CLUSTERDOWN Hash slot not served\r\n");
-    world.tell_slots("removed", &[]);
     world.to(200);
     world.tell_slots("a", &[(0, 16_383, "a")]);
     assert!(world.sent("a").contains("foo"));
@@ -352,15 +388,18 @@ fn a_single_try_outlasts_a_seed_without_slots() {
     assert!(matches!(world.events()[..], [Event::Acquired(_)]));
 }
 
-/// The round has turned to the first seed, so it does not follow the redirect of the other one.
+/// This user may not ask for the slots. The round has turned to the first seed, so it does not follow the redirect of the other one.
 #[test]
 fn a_single_try_outlasts_a_seed_without_slots_that_connects_later() {
     let mut world = World::new(&["removed", "a"]);
     world.acquire("foo", Wait::Try);
     world.connect("a");
-    world.sent("a");
+    world.tell_slots("a", &[]);
+    assert!(world.sent("a").contains("foo"));
     world.connect("removed");
-    world.sent("removed");
+    world.to(100);
+    world.tell_slots("removed", &[]);
+    assert!(world.sent("removed").contains("foo"));
     world.receive("removed", "-CLUSTERDOWN Hash slot not served\r\n");
     world.receive("a", &World::moved("b"));
     world.connect("b");

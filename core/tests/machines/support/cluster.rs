@@ -170,7 +170,12 @@ impl World {
         self.receive(host, &info(RUN));
         self.receive(host, self.trial);
         self.receive(host, &"+OK\r\n".repeat(script::ALL.len()));
-        assert_eq!(self.client.problem(self.now, conn.node()), None);
+        // a seed waits for the first map
+        let problem = self.client.problem(self.now, conn.node());
+        assert!(
+            problem.is_none() || !self.client.knows_all_slots(),
+            "{problem:?}"
+        );
     }
 
     pub(crate) fn sent(&mut self, host: &str) -> String {
