@@ -2,6 +2,7 @@
 
 use core::mem::{Discriminant, discriminant};
 use core::time::Duration;
+use std::collections::HashMap;
 use std::time::Instant;
 
 use futures_util::future::join_all;
@@ -182,10 +183,11 @@ impl Clients {
 
 /// Reports at once if a node does not vote, so that the user knows why the command waits. Ends with the client.
 async fn report_nodes(mut watch: NodeWatch, report: Report) {
-    let mut told: Vec<LastReport> = Vec::new();
+    // by name, because the nodes of a cluster come and go
+    let mut told: HashMap<String, LastReport> = HashMap::new();
     while let Some(nodes) = watch.changed().await {
-        told.resize_with(nodes.len(), LastReport::default);
-        for (node, told) in nodes.iter().zip(&mut told) {
+        for node in &nodes {
+            let told = told.entry(node.name.clone()).or_default();
             let now = LastReport::of(node);
             let is_connecting = node.problem == Some(Problem::Connecting);
             if !is_connecting && now.differs(told) {

@@ -56,16 +56,34 @@ fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
     assert!(status.stdout.contains("add --cluster"), "{}", status.stdout);
 }
 
-/// Locks work for such a user, because the client follows redirects.
-#[test]
-fn status_and_list_name_the_right_that_they_need() {
-    let options = Options::new()
+/// A server that has all slots of its cluster.
+fn whole_cluster(options: Options) -> Server {
+    let options = options
         .with_line("cluster-enabled yes")
         .with_line(format!("cluster-port {}", ports::free()));
     let server = Server::start(&options);
     let mut connection = Connection::to(&server);
     connection.order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    connection.order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
+    wait_until("the cluster is up", || {
+        let info = connection.call(&["CLUSTER", "INFO"]);
+        String::from_utf8_lossy(info.bytes())
+            .contains("cluster_state:ok")
+            .then_some(())
+    });
+    server
+}
+
+/// Locks work for such a user, because the client follows redirects.
+#[test]
+fn status_and_list_name_the_right_that_they_need() {
+    let server = whole_cluster(Options::new());
+    Connection::to(&server).order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
+    let ran = outcome(quorlock_on(
+        "run",
+        &[server.url()],
+        &["--cluster", "-n", "job", "true"],
+    ));
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
     for subcommand in ["status", "list"] {
         let ran = outcome(quorlock_on(subcommand, &[server.url()], &["--cluster"]));
         assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
@@ -177,4 +195,17 @@ fn status_notices_that_the_cluster_is_down() {
     Connection::to(&node).order(&["CLUSTER", "ADDSLOTSRANGE", "1", "16383"]);
     let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
     assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
+}
+
+/// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
+#[test]
+fn no_command_starts_if_the_announced_address_can_not_be_reached() {
+    let server =
+        whole_cluster(Options::new().with_line(format!("cluster-announce-port {}", ports::free())));
+    let arguments = ["--cluster", "-w", "2s", "job", "echo", "started"];
+    let ran = outcome(quorlock_on("run", &[server.url()], &arguments));
+    assert_eq!((ran.code(), &*ran.stdout), (69, ""), "{}", ran.stderr);
+    // the client goes back to the seed again and again, but reports each problem once
+    let reports = ran.stderr.lines().filter(|it| it.contains(": node "));
+    assert_eq!(reports.count(), 1, "{}", ran.stderr);
 }
