@@ -311,8 +311,8 @@ fn explained(error: io::Error) -> io::Error {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
-            "its certificate is for another name: use that name in the URL, or set it as the \
-             server name"
+            "its certificate is for another name: set that name as the server name, or use it in \
+             the URL (a cluster must announce it as well)"
         }
         Error::InvalidMessage(_) => {
             "this port does not speak TLS: use redis:// or redis+sentinel:// for it"

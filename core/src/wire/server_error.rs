@@ -150,6 +150,9 @@ impl fmt::Display for ServerError {
         let hint = match self.message.split(' ').next() {
             Some("MOVED") => " (the node belongs to a Redis Cluster: give the client the cluster)",
             Some("NOAUTH") => " (give the client a password)",
+            Some("TRYAGAIN") if self.message.contains("rehashing") => {
+                " (the key's hash slot is moving to another node)"
+            }
             Some("WRONGTYPE") if self.message.contains("wrong kind of value") => {
                 " (other data has the name of the lock, or the name quorlock:tokens)"
             }
@@ -289,6 +292,10 @@ mod tests {
         for (text, hint) in [
             ("NOAUTH Authentication required.", "a password"),
             ("MOVED 2121 127.0.0.1:17060", "a Redis Cluster"),
+            (
+                "TRYAGAIN Multiple keys request during rehashing of slot",
+                "is moving",
+            ),
             (
                 "WRONGTYPE Operation against a key holding the wrong kind of value",
                 "quorlock:tokens",
