@@ -28,6 +28,10 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 /// pause, unless that node has frozen.
 const DURING_SPLIT_VOTE: u32 = 100;
 
+/// If the first node has sent no message for this long since a waiter expected one, it may be unable to publish. Then each release
+/// would look like a split vote, and the waiters would always be later than the last holder.
+const MUTE_AFTER: Duration = Duration::from_secs(1);
+
 impl Acquisition {
     /// Waits for the next round after a lost one.
     pub(crate) fn back_off(&mut self, cx: &mut Context, reason: AcquireFailure) -> Next {
@@ -165,7 +169,7 @@ impl Acquisition {
         } else {
             // Sometimes there is no pause. Otherwise a holder that asks again right after its release would always be first.
             let round = cx.round_time();
-            let longest = round * self.rounds_to_wait(held_on);
+            let longest = round * self.rounds_to_wait(cx, held_on);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
         if at == cx.now && held_on.is_empty() {
@@ -180,12 +184,17 @@ impl Acquisition {
     ///
     /// A rival that has the first node keeps its votes, and needs the nodes that the other rivals release. If a crowd asked for
     /// these nodes at once, it would split their votes again, and each release would wake it again.
-    fn rounds_to_wait(&mut self, held_on: NodeSet) -> u32 {
+    fn rounds_to_wait(&mut self, cx: &mut Context, held_on: NodeSet) -> u32 {
         let will_report = held_on.intersection(self.pushed_by);
         let history = self.history_mut();
         let rivals = history.contention.wake();
         match history.last_round.and_then(|round| round.first_rival()) {
-            Some(first) if will_report.contains(first) => rivals * DURING_SPLIT_VOTE,
+            Some(first)
+                if will_report.contains(first)
+                    && cx.nodes.expect_message(cx.now, first) < MUTE_AFTER =>
+            {
+                rivals * DURING_SPLIT_VOTE
+            }
             Some(_) | None => rivals,
         }
     }

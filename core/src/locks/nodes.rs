@@ -97,8 +97,7 @@ impl Locks {
             queue.is_some_and(|queue| queue.pushed_by.contains(node))
         };
         if let Some(queue) = queue.filter(is_subscribed) {
-            // a node that sends a message is not frozen
-            self.cx.nodes.late.remove(node);
+            self.cx.nodes.note_message(node);
             for lock in self.queues.listeners(queue) {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
             }

@@ -106,6 +106,8 @@ struct NodeEntry {
     info: Option<ServerInfo>,
     /// The error of the server, if it answered the last renewal or release with one.
     last_error: Option<ServerError>,
+    /// Since when a waiter has expected the next message of this node.
+    message_due: Instant,
     /// The node has refused a release permanently, and may keep our key until this time.
     keeps_key_until: Instant,
     /// When the last working connection ended; `None` if there was none.
@@ -135,6 +137,7 @@ impl NodeEntry {
             options,
             info: None,
             last_error: None,
+            message_due: Instant::NEVER,
             keeps_key_until: Instant::ORIGIN,
             ended: None,
             incarnation: None,
@@ -311,6 +314,23 @@ impl Nodes {
             && entry.last_error.as_ref() != error
         {
             entry.last_error = error.cloned();
+        }
+    }
+
+    /// A waiter expects a message from this node. Returns how long waiters have done so in vain.
+    pub(crate) fn expect_message(&mut self, now: Instant, node: NodeId) -> Duration {
+        let Some(entry) = self.entries.get_mut(node.index()) else {
+            return Duration::ZERO;
+        };
+        entry.message_due = entry.message_due.min(now);
+        now.duration_since(entry.message_due)
+    }
+
+    /// A node has sent a message, so it is not frozen.
+    pub(crate) fn note_message(&mut self, node: NodeId) {
+        self.late.remove(node);
+        if let Some(entry) = self.entries.get_mut(node.index()) {
+            entry.message_due = Instant::NEVER;
         }
     }
 

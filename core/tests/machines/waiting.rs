@@ -123,6 +123,32 @@ fn a_waiter_asks_again_if_it_needs_only_the_vote_of_a_late_node() {
     assert!(asks_by(&mut world, LEFT + 300));
 }
 
+/// The first node has each key, but may not publish. So each release looks like a split vote whose winner has that node.
+#[test]
+fn a_waiter_stops_waiting_for_a_first_node_that_reports_no_releases() {
+    let mut world = waiting(3);
+    let mut now = LEFT + 8;
+    assert!(asks_by(&mut world, now));
+    let mut pause_after_release = |reporting: &[usize]| {
+        let command = world.last.clone().unwrap();
+        now += 1;
+        pass(&mut world, now);
+        world.answer_all(&command, &held(TTL));
+        for index in reporting {
+            free(&mut world, *index);
+        }
+        let pause = (0..5_000).find(|pause| asks_by(&mut world, now + pause));
+        now += pause.unwrap();
+        pause.unwrap()
+    };
+    let pauses: Vec<_> = (0..60).map(|_| pause_after_release(&[1, 2])).collect();
+    assert!(pauses[..5].iter().sum::<u64>() > 100, "{pauses:?}");
+    assert!(pauses[50..].iter().all(|it| *it < 20), "{pauses:?}");
+    // after one message, the waiter counts on the node again
+    pause_after_release(&[0, 1, 2]);
+    assert!((0..5).map(|_| pause_after_release(&[1, 2])).sum::<u64>() > 100);
+}
+
 /// The nodes may have refused the second lock and released the key before they got the subscription.
 #[test]
 fn a_lock_tries_again_after_the_subscription_of_another_one() {
