@@ -13,6 +13,7 @@ use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::reply::{CommandError, StoredLock};
+use crate::wire::server_error::ServerError;
 
 /// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. No other lock ever gets the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -360,12 +361,12 @@ pub struct NodeChange {
     pub node: NodeId,
     /// Why it does not vote, or `None` if it votes now.
     pub problem: Option<Problem>,
-    /// Its risky setting, if any.
+    /// A new risk of the node, if any.
     pub warning: Option<Warning>,
 }
 
-/// A risky setting of a node that votes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// A risk of a node that the client still asks for votes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Warning {
     /// This user can't end its earlier connections, which needs `INFO` and `CLIENT KILL`. If a broken connection leaves an acquire
@@ -374,6 +375,9 @@ pub enum Warning {
     /// The node belongs to a Redis Cluster, but the client has it in [`Config::nodes`](crate::Config::nodes). So it can lock only
     /// the keys of this node.
     InCluster,
+    /// The node has answered a request for a lock with this error, for example because it is full. The other nodes may grant all
+    /// locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the connection.
+    Refuses(ServerError),
 }
 
 impl fmt::Display for Warning {
@@ -387,6 +391,7 @@ impl fmt::Display for Warning {
                 "it belongs to a Redis Cluster, and may have only some of the keys: add --cluster, or set `cluster` \
                  instead of `nodes`"
             }
+            Self::Refuses(error) => return write!(f, "it has refused a lock: {error}"),
         })
     }
 }

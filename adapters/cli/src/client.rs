@@ -220,7 +220,7 @@ impl LastReport {
             problem,
             cause: quarantine.map(|it| discriminant(&it.cause)),
             quarantined_until: quarantine.and_then(|it| Instant::now().checked_add(it.left)),
-            warning: node.warning,
+            warning: node.warning.clone(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Log lines about locks and nodes. They never contain passwords.
 
-use quorlock_core::{Event, Keys, NodeSet, Problem, event::Verdict};
+use quorlock_core::event::{Verdict, Warning};
+use quorlock_core::{Event, Keys, NodeSet, Problem};
 use tracing::{debug, field::display, info, warn};
 
 use crate::error::LostCause;
@@ -63,10 +64,11 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         },
         Event::Node(it) => {
             let node = name_of(names, it.node);
-            if let Some(warning) = it.warning {
+            if let Some(warning) = &it.warning {
                 warn!(target: NODES, node, "{warning}");
             }
             match &it.problem {
+                None if matches!(it.warning, Some(Warning::Refuses(_))) => {}
                 None => info!(target: NODES, node, "node votes"),
                 Some(Problem::Connecting) => debug!(target: NODES, node, "connecting"),
                 Some(problem) => warn!(target: NODES, node, %problem, "node does not vote"),

@@ -94,7 +94,7 @@ pub struct NodeStatus {
     pub name: String,
     /// Why it does not vote for new locks. `None` if it votes.
     pub problem: Option<Problem>,
-    /// A setting of the server that makes locks less safe.
+    /// A setting of the server that makes locks less safe, or an error with which it has refused locks lately.
     pub warning: Option<Warning>,
 }
 

@@ -186,7 +186,7 @@ impl CoreClient {
         self.locks.cx.nodes.problem(node, now)
     }
 
-    /// The risky setting of a connected node, if any.
+    /// The greatest risk of a connected node, if any.
     #[must_use]
     pub fn warning(&self, node: NodeId) -> Option<Warning> {
         self.locks.cx.nodes.warning(&self.config, node)

@@ -541,6 +541,20 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.silent.remove(node);
+        match &answer {
+            RoundAnswer::Count(Err(error))
+            | RoundAnswer::Script(Err(error))
+            | RoundAnswer::Set(Err(error)) => {
+                if let Some(error) = error.server() {
+                    self.watch_refusals(node, Some(error));
+                }
+            }
+            RoundAnswer::Count(Ok(_)) | RoundAnswer::Script(Ok(_)) | RoundAnswer::Set(Ok(_)) => {
+                if self.cx.nodes.refusing.contains(node) {
+                    self.watch_refusals(node, None);
+                }
+            }
+        }
         let (id, attempt) = (command.sender, (node, command.attempt));
         let next = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => acquisition.on_answer(&mut self.cx, attempt, answer),

@@ -34,6 +34,9 @@ const CLOCK_AGE: Duration = Duration::from_millis(1);
 /// A split vote does not wait for a node that is still silent this long after the other nodes have decided a round.
 const LONG_SILENCE: Duration = Duration::from_millis(30);
 
+/// How long a node must vote without an error until [`Warning::Refuses`] ends. So a node that is nearly full does not fill the log.
+const CALM: Duration = Duration::from_secs(10);
+
 /// The state of a node's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
@@ -88,6 +91,8 @@ pub(crate) struct Nodes {
     /// Nodes that had not voted when a round was decided at `silent_since`, and have not voted since.
     pub(crate) silent: NodeSet,
     silent_since: Instant,
+    /// Nodes that may have a [`NodeEntry::refusal`].
+    pub(crate) refusing: NodeSet,
     entries: Vec<NodeEntry>,
     /// When a quarantine ends, or when a node is asked again whether it is armed.
     pub(crate) timers: Timers,
@@ -106,6 +111,8 @@ struct NodeEntry {
     info: Option<ServerInfo>,
     /// The error of the server, if it answered the last renewal or release with one.
     last_error: Option<ServerError>,
+    /// The error of [`Warning::Refuses`], and when the node last refused a lock.
+    refusal: Option<(ServerError, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
     /// The node has refused a release permanently, and may keep our key until this time.
@@ -137,6 +144,7 @@ impl NodeEntry {
             options,
             info: None,
             last_error: None,
+            refusal: None,
             message_due: Instant::NEVER,
             keeps_key_until: Instant::ORIGIN,
             ended: None,
@@ -166,6 +174,7 @@ impl Nodes {
             late: NodeSet::EMPTY,
             silent: NodeSet::EMPTY,
             silent_since: Instant::ORIGIN,
+            refusing: NodeSet::EMPTY,
             entries: names.map(|name| NodeEntry::new(name, options)).collect(),
             timers: Timers::default(),
         }
@@ -259,6 +268,7 @@ impl Nodes {
                 entry.ended = Some(now);
             }
             entry.trust = Trust::Trusted;
+            entry.refusal = None;
         }
         put(&mut self.connected, node, connected);
         self.settle(node);
@@ -317,6 +327,25 @@ impl Nodes {
         }
     }
 
+    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins or ends.
+    pub(crate) fn note_vote(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        error: Option<&ServerError>,
+    ) -> bool {
+        let Some(entry) = self.entries.get_mut(node.index()) else {
+            return false;
+        };
+        let was_refusing = entry.refusal.is_some();
+        if let Some(error) = error {
+            entry.refusal = Some((error.clone(), now));
+        }
+        entry.refusal.take_if(|(_, at)| *at + CALM <= now);
+        put(&mut self.refusing, node, entry.refusal.is_some());
+        was_refusing != entry.refusal.is_some()
+    }
+
     /// A waiter expects a message from this node. Returns how long waiters have done so in vain.
     pub(crate) fn expect_message(&mut self, now: Instant, node: NodeId) -> Duration {
         let Some(entry) = self.entries.get_mut(node.index()) else {
@@ -334,13 +363,16 @@ impl Nodes {
         }
     }
 
-    /// The riskiest setting of a connected node, if any.
+    /// The greatest risk of a connected node, if any.
     pub(crate) fn warning(&self, config: &Config, node: NodeId) -> Option<Warning> {
         let info = self.info(node)?;
         if info.in_cluster && config.cluster.is_none() {
             return Some(Warning::InCluster);
         }
-        (!info.can_kill).then_some(Warning::CannotKill)
+        match &self.entries.get(node.index())?.refusal {
+            Some((error, _)) => Some(Warning::Refuses(error.clone())),
+            None => (!info.can_kill).then_some(Warning::CannotKill),
+        }
     }
 
     /// The nodes of this set that can grant a lock without a script. The token must not be too far ahead of their clocks: a

@@ -1149,3 +1149,32 @@ fn waiters_that_found_no_room_ask_when_the_earlier_commands_are_polled() {
     }
     assert!(matches!(world.set.poll(), NextStep::Sleep(_)));
 }
+
+/// The error of the third node comes after the grant, so no result shows it.
+#[test]
+fn a_node_that_refuses_locks_is_reported_until_it_has_long_voted_again() {
+    let mut world = World::new(3);
+    let mut changes_at = |millis, answer: Said| {
+        world.run_to(millis);
+        let lock = world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        for (index, answer) in [Said::Done, Said::Done, answer].into_iter().enumerate() {
+            world.answer(index, &command, answer);
+        }
+        world.set.cancel(world.now, lock);
+        let release = world.command(Operation::Release);
+        world.answer_all(&release, &Said::Done);
+        let events = core::iter::from_fn(|| world.poll_event());
+        let changes = events.filter_map(|event| match event {
+            Event::Node(change) => Some((change.node, change.warning.is_some())),
+            _ => None,
+        });
+        changes.collect::<Vec<_>>()
+    };
+    assert_eq!(changes_at(0, failed("OOM")), [(node(2), true)]);
+    assert_eq!(changes_at(1_000, Said::Done), []);
+    assert_eq!(changes_at(2_000, failed("OOM")), []);
+    assert_eq!(changes_at(11_999, Said::Done), []);
+    assert_eq!(changes_at(12_000, Said::Done), [(node(2), false)]);
+    assert_eq!(changes_at(13_000, failed("MISCONF")), [(node(2), true)]);
+}

@@ -475,6 +475,7 @@ fn a_node_that_can_not_mark_a_job_takes_no_mark_from_others() {
     world.answer(0, &mark, failed("OOM command not allowed"));
     assert_eq!(world.command(Operation::Release).to, nodes(&[0]));
     world.answer(1, &mark, failed("BUSY Redis is busy running a script"));
+    world.no_event();
     world.run_to(150);
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[1]));
 }

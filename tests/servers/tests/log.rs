@@ -1,0 +1,64 @@
+//! The log tells an operator of each trouble, and does not repeat itself.
+#![allow(
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    reason = "tests fail by panicking"
+)]
+
+use core::time::Duration;
+use std::io;
+use std::sync::{Mutex, Once};
+use std::thread;
+
+use futures_lite::future::block_on;
+use quorlock_driver::{Client, RestartCheck, Warning};
+use quorlock_tests::connection::Connection;
+use quorlock_tests::servers::Fleet;
+
+/// The log of all tests in this process.
+static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+
+struct ToLog;
+
+impl io::Write for ToLog {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        LOG.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn logging_client(fleet: &Fleet) -> Client {
+    static START: Once = Once::new();
+    START.call_once(|| tracing_subscriber::fmt().with_writer(|| ToLog).init());
+    let builder = quorlock_tokio::builder().restart_check(RestartCheck::Off);
+    builder.nodes(fleet.urls()).unwrap().build().unwrap()
+}
+
+/// The lines of the log that have all these words.
+fn lines_with(words: &[&str]) -> Vec<String> {
+    let log = String::from_utf8(LOG.lock().unwrap().clone()).unwrap();
+    let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
+    log.lines().filter(has_all).map(str::to_owned).collect()
+}
+
+/// The other nodes grant each lock, so no call fails. But the next fault would stop all locks.
+#[test]
+fn a_node_that_refuses_all_locks_is_reported_once() {
+    let fleet = Fleet::start(3);
+    Connection::to(&fleet[1]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    let client = logging_client(&fleet);
+    for _ in 0..50 {
+        block_on(client.lock("key").run(async {})).unwrap();
+        thread::sleep(Duration::from_millis(10));
+    }
+    let lines = lines_with(&["WARN", &fleet[1].address().to_string(), "OOM"]);
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    let warnings: Vec<_> = client.nodes().into_iter().map(|it| it.warning).collect();
+    assert!(
+        matches!(warnings[..], [None, Some(Warning::Refuses(_)), None]),
+        "{warnings:?}"
+    );
+}
