@@ -244,7 +244,8 @@ impl PendingLock<'_> {
                 && alarm.poll(cx, &*client.runtime, at).is_ready()
             {
                 warn_at = None;
-                if client.lock().core.holds_any(&self.state.keys) {
+                let now = client.now();
+                if client.lock().must_warn_of_own_lock(now, &self.state.keys) {
                     warn!(
                         key = %self.state.keys,
                         "still waiting for a lock that another guard of this client holds: if the \

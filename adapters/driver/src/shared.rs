@@ -18,7 +18,7 @@ use quorlock_core::{
     NodeSet, RequestError, Ttl, UnknownLock,
     event::{Closed, Inspected},
 };
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::clock::CoreClock;
 use crate::connection::Transport;
@@ -38,6 +38,9 @@ const FLUSH: Duration = Duration::from_secs(2);
 
 /// How long the drop of the last handle may block until the releases are sent.
 const SEND: Duration = Duration::from_millis(50);
+
+/// How long a warning about a key is not repeated, at most.
+const WARN_AGAIN: Duration = Duration::from_mins(1);
 
 /// The names of all nodes of a client, in the order of their configuration.
 pub(crate) type AllNames = Arc<Vec<String>>;
@@ -107,6 +110,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     /// Lost locks that the task has yet to log. The drop of a guard can't log: the thread's subscriber may be gone by then.
     pub(crate) losses: Vec<(Keys, LostCause)>,
+    /// The keys for which the log has warned of a guard of this client, and until when it does not repeat these warnings.
+    warned: (FxHashSet<Keys>, Instant),
     /// All locks that have not ended.
     locks: FxHashMap<LockId, Arc<LockState>>,
     /// All calls of [`inspect`](ClientState::inspect) without a result, by their numbers.
@@ -156,6 +161,7 @@ impl ClientState {
                 core,
                 metrics: Metrics::default(),
                 losses: Vec::new(),
+                warned: (FxHashSet::default(), Instant::ORIGIN),
                 locks: FxHashMap::default(),
                 inspections: FxHashMap::default(),
                 inspected: 0,
@@ -417,6 +423,14 @@ impl ClientState {
 }
 
 impl Shared {
+    /// Whether a guard of this client holds one of these keys, and the log has not said so lately.
+    pub(crate) fn must_warn_of_own_lock(&mut self, now: Instant, keys: &Keys) -> bool {
+        if self.warned.1 <= now {
+            self.warned = (FxHashSet::default(), now + WARN_AGAIN);
+        }
+        self.core.holds_any(keys) && self.warned.0.insert(keys.clone())
+    }
+
     fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError> {
         if self.ended {
             return Err(RequestError::Closed);

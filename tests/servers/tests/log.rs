@@ -62,3 +62,21 @@ fn a_node_that_refuses_all_locks_is_reported_once() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(&fleet);
+    let keys = ["first key", "second key"];
+    let _guards = keys.map(|key| block_on(client.lock(key).acquire()).unwrap());
+    thread::scope(|scope| {
+        for key in keys.repeat(3) {
+            let waiting = client.lock(key).acquire_within(Duration::from_secs(11));
+            scope.spawn(|| block_on(waiting).unwrap_err());
+        }
+    });
+    for key in keys {
+        let lines = lines_with(&[key, "waits for itself"]);
+        assert_eq!(lines.len(), 1, "{lines:?}");
+    }
+}
