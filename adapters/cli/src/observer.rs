@@ -144,7 +144,7 @@ impl Observer {
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(
-                "some hash slots have no primary, or the cluster announces no address for it, or this \
+                "some hash slots have no primary, or the cluster announces no address for a primary, or this \
                  user lacks the right +cluster|slots",
             );
         } else if began.elapsed() >= timing.connect_timeout

@@ -124,12 +124,14 @@ impl CoreClient {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        // the client has asked another node since, which may know more
-        if cluster.asked.is_none_or(|(asked, _)| asked != node) {
+        // the client has asked another node since, which may know more; but all locks wait for the first map
+        let is_first = cluster.owners.is_empty() && !ranges.is_empty();
+        let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
+        if is_overtaken && !is_first {
             return;
         }
         // something has changed since the question
-        let is_old = cluster.wanted;
+        let is_old = cluster.wanted || is_overtaken;
         if !is_old {
             cluster.due = Instant::NEVER;
         }
@@ -151,7 +153,9 @@ impl CoreClient {
         {
             cluster.owners = owners;
             self.locks.set_slots(self.locks.cx.now, map);
-            whole &= !is_old && self.retire();
+            // an old map may lack a node that a redirect has named
+            let has_retired = (is_first || !is_old) && self.retire();
+            whole &= has_retired && !is_old;
         }
         if whole && owners.iter().all(|node| self.is_ready(node)) {
             if let Some(cluster) = &mut self.cluster {
@@ -160,7 +164,7 @@ impl CoreClient {
         } else {
             self.want_slots_later();
         }
-        // without a map, the locks ask this node, and follow its redirects
+        // With a map, the locks may use all seeds. Without one, they ask this node, and follow its redirects.
         for other in self.locks.cx.nodes.members {
             let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
             if is_new && (other == node || !self.waits_for_map(other)) {

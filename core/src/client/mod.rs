@@ -706,7 +706,10 @@ impl CoreClient {
                 link.phase = LinkPhase::Stalled;
                 // checks the link again at once: it may be time to end the connection as well
                 self.link_timers.set(node.index(), now);
-                self.locks.handle_node(now, node, NodeState::Stalled);
+                // the locks go on waiting for a seed, as they do during its handshake
+                if !self.waits_for_map(node) {
+                    self.locks.handle_node(now, node, NodeState::Stalled);
+                }
                 // a replica may have taken over
                 self.want_slots(now);
             }

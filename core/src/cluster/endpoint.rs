@@ -24,11 +24,17 @@ impl Endpoint {
     /// The endpoint that a node means by this host and port. An empty host, or `?`, means the node itself, which was reached at
     /// `asked`: it does not know its own name.
     pub(crate) fn told(host: &str, port: u16, asked: &Self) -> Option<Self> {
-        let host = match host {
-            "" | "?" => &asked.host,
-            name => name,
+        let host = if Self::is_no_host(host) {
+            &asked.host
+        } else {
+            host
         };
         Self::checked(host, port)
+    }
+
+    /// Whether a node writes this if it has no host to announce.
+    pub(crate) fn is_no_host(host: &str) -> bool {
+        matches!(host, "" | "?")
     }
 
     /// The endpoint that a server has named, if it can be one. Its host goes into logs and terminals.

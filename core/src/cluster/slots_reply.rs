@@ -21,7 +21,7 @@ pub(crate) struct SlotRange {
     pub(crate) first: HashSlot,
     /// Part of the range.
     pub(crate) last: HashSlot,
-    /// `None` if the node has lost its address, or shares it with another primary.
+    /// `None` if the node has lost its address, or announces no host and has the port of another such primary.
     pub(crate) primary: Option<Endpoint>,
 }
 
@@ -35,19 +35,13 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
     let ranges: Option<Vec<_>> = ranges.map(|entry| range(entry, asked)).collect();
     let ranges = ranges.unwrap_or_default();
     // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
-    let port_on_that_host = |range: &SlotRange| {
-        let primary = range.primary.as_ref()?;
-        (primary.host == asked.host).then_some(primary.port)
-    };
     let mut ids: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
-    for (range, id) in &ranges {
-        if let Some(port) = port_on_that_host(range) {
-            ids.entry(port).or_default().insert(id);
-        }
+    for (port, id) in ranges.iter().filter_map(|(_, hostless)| *hostless) {
+        ids.entry(port).or_default().insert(id);
     }
-    let is_shared = |port| ids.get(&port).is_some_and(|ids| ids.len() > 1);
-    let checked = ranges.into_iter().map(|(mut range, _)| {
-        if port_on_that_host(&range).is_some_and(is_shared) {
+    let is_shared = |(port, _)| ids.get(&port).is_some_and(|ids| ids.len() > 1);
+    let checked = ranges.into_iter().map(|(mut range, hostless)| {
+        if hostless.is_some_and(is_shared) {
             range.primary = None;
         }
         range
@@ -55,8 +49,11 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
     checked.collect()
 }
 
-/// Reads `[first, last, [host, port, id, ..], replica..]`. Also returns the id of the primary.
-fn range<'a>(entry: Value<'a>, asked: &Endpoint) -> Option<(SlotRange, &'a [u8])> {
+/// The port and the id of a primary that announces no host.
+type Hostless<'a> = (u16, &'a [u8]);
+
+/// Reads `[first, last, [host, port, id, ..], replica..]`.
+fn range<'a>(entry: Value<'a>, asked: &Endpoint) -> Option<(SlotRange, Option<Hostless<'a>>)> {
     let Value::Array(mut parts) = entry else {
         return None;
     };
@@ -82,7 +79,7 @@ fn range<'a>(entry: Value<'a>, asked: &Endpoint) -> Option<(SlotRange, &'a [u8])
         last,
         primary,
     };
-    (first <= last).then_some((range, id))
+    (first <= last).then_some((range, Endpoint::is_no_host(host).then_some((port, id))))
 }
 
 fn slot(value: Value<'_>) -> Option<HashSlot> {
@@ -131,10 +128,12 @@ mod tests {
     }
 
     #[test]
-    fn two_primaries_can_not_have_one_address() {
+    fn primaries_without_a_host_can_not_share_a_port() {
         let reply = "*4 *3 :0 :0 *3 _ :1 $1 a *3 :1 :1 *3 _ :1 $1 b \
              *3 :2 :2 *3 _ :2 $1 c *3 :3 :3 *3 _ :2 $1 c";
         assert_eq!(words(reply), ["0-0=", "1-1=", "2-2=seed:2", "3-3=seed:2"]);
+        let proxy = "*2 *3 :0 :0 *3 $4 seed :1 $1 a *3 :1 :1 *3 $4 seed :1 $1 b";
+        assert_eq!(words(proxy), ["0-0=seed:1", "1-1=seed:1"]);
     }
 
     #[test]

@@ -350,7 +350,36 @@ fn a_seed_grants_nothing_before_it_has_named_the_primaries() {
     }
 }
 
-/// Three primaries on different hosts announce no host, and the same port.
+/// The seed pauses after the handshake, for longer than a node may be silent.
+#[test]
+fn a_single_try_waits_for_the_map_of_a_slow_seed() {
+    let mut world = World::new(&["a"]);
+    world.acquire("foo", Wait::Try);
+    world.connect("a");
+    world.to(0);
+    world.sent("a");
+    world.to(1_500);
+    world.receive("a", &World::slots(&[(0, 16_383, "a")]));
+    assert!(world.sent("a").contains("foo"));
+}
+
+/// The seeds are far away, so the client has asked the second one before the first one answers. A third seed is dead.
+#[test]
+fn the_first_map_counts_even_if_it_is_late() {
+    let mut world = World::new(&["a", "b", "dead"]);
+    world.acquire("foo", Wait::Try);
+    for (host, millis) in [("a", 0), ("b", 100)] {
+        world.connect(host);
+        world.to(millis);
+        assert_eq!(world.sent(host), SLOTS);
+    }
+    world.break_off("dead");
+    world.receive("a", &World::slots(&[(0, 8_191, "b"), (8_192, 16_383, "a")]));
+    assert!(world.sent("a").contains("foo"));
+    assert_eq!(world.find("dead"), None);
+}
+
+/// Two primaries on different hosts announce no host, and the same port.
 #[test]
 fn primaries_without_addresses_of_their_own_are_reported() {
     let mut world = World::new(&["a"]);
