@@ -123,28 +123,32 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
-    const CODES: [&[u8]; 6] = [
-        b"CLUSTERDOWN The cluster is down",
-        b"MISCONF",
-        b"NOREPLICAS",
-        b"OOM",
-        b"READONLY",
-        b"WRONGTYPE",
+    const CODES: [&str; 5] = [
+        "CLUSTERDOWN The cluster is down",
+        "MISCONF",
+        "NOREPLICAS",
+        "OOM",
+        "READONLY",
     ];
-    let refusal = |reply: Value<'_>| {
-        let line = reply.as_error()?;
-        let lacks = |command| line.starts_with(b"NOPERM") && text(line).contains(command);
-        let is_refused =
-            lacks("'time'") || lacks("'zscore'") || CODES.iter().any(|code| line.starts_with(code));
-        is_refused.then(|| ServerError::new(line))
+    let is_cluster = observer.client.is_cluster();
+    let is_refusal = |probe: &[&[u8]], error: &str| match probe {
+        [b"TIME"] if error.starts_with("NOPERM") => true,
+        // in a cluster, the counters have other names
+        [b"ZSCORE", ..] => {
+            error.starts_with("NOPERM") || error.starts_with("WRONGTYPE") && !is_cluster
+        }
+        _ => CODES.iter().any(|code| error.starts_with(code)),
     };
     let mut probes = vec![PROBE.to_vec(), vec![b"TIME"]];
-    probes.extend(observer.client.is_cluster().then(|| WITH_KEY.to_vec()));
+    probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
-    let answers = observer.ask_all(async |mut node| node.call_all(&probes, refusal).await);
+    let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
+    let answers = observer.ask_all(async |mut node| node.call_all(&probes, error).await);
     for (name, answer) in answers.await {
-        for error in answer.into_iter().flatten().flatten() {
-            note_refusal(nodes, &name, error);
+        for (probe, error) in probes.iter().zip(answer.into_iter().flatten()) {
+            if let Some(error) = error.filter(|it| is_refusal(probe, it.message())) {
+                note_refusal(nodes, &name, error);
+            }
         }
     }
 }

@@ -29,6 +29,9 @@ fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
     assert!(lines[1].contains("1 of 1 nodes vote"), "{}", ran.stdout);
     assert!(lines[2].contains("`job`: held by"), "{}", ran.stdout);
 
+    // in a cluster, the counters have other names
+    let other_data = ["SET", "quorlock:tokens", "text"];
+    Connection::to(&cluster[home_of(slot_of(&cluster[0], other_data[1]))]).order(&other_data);
     let status = ask("status", &[]);
     assert_eq!(status.code(), 0, "{} {}", status.stdout, status.stderr);
     for primary in &cluster[..PRIMARIES] {

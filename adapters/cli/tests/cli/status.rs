@@ -214,10 +214,11 @@ fn a_node_whose_counters_can_not_be_read_votes_only_without_fencing() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);
     Connection::to(&fleet[0]).order(&["SET", "quorlock:tokens", "text"]);
+    Connection::to(&fleet[2]).order(&["ACL", "SETUSER", "default", "resetkeys", "%W~*"]);
     Connection::to(&fleet[1]).order(&["ACL", "SETUSER", "default", "-zscore"]);
     let told = status(&fleet.urls(), &[]);
     assert_eq!(told.code(), 69, "{}", told.stdout);
-    for words in ["quorlock:tokens", "'zscore'", "1 of 3 nodes vote"] {
+    for words in ["quorlock:tokens", "'zscore'", "0 of 3 nodes vote"] {
         assert!(told.stdout.contains(words), "{}", told.stdout);
     }
     let told = status(&fleet.urls(), &["--fencing", "off"]);
