@@ -39,7 +39,7 @@ const FLUSH: Duration = Duration::from_secs(2);
 /// How long the drop of the last handle may block until the releases are sent.
 const SEND: Duration = Duration::from_millis(50);
 
-/// How long a warning about a key is not repeated, at most.
+/// The log warns of a key once in each period of this length.
 const WARN_AGAIN: Duration = Duration::from_mins(1);
 
 /// The names of all nodes of a client, in the order of their configuration.

@@ -25,7 +25,7 @@ use crate::token::{FencingToken, longest_lead};
 use crate::util::timers::Timers;
 use crate::wire::command::NodeOptions;
 use crate::wire::reply::CommandError;
-use crate::wire::server_error::ServerError;
+use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// Before the client takes a lock without a script, it reads the server's clock again if the last reading is older than this. A
 /// script reads the clock itself. If the clock has jumped, held locks may have expired early.
@@ -269,6 +269,7 @@ impl Nodes {
             }
             entry.trust = Trust::Trusted;
             entry.refusal = None;
+            entry.message_due = Instant::NEVER;
         }
         put(&mut self.connected, node, connected);
         self.settle(node);
@@ -327,7 +328,8 @@ impl Nodes {
         }
     }
 
-    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins or ends.
+    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins, ends or
+    /// gets worse.
     pub(crate) fn note_vote(
         &mut self,
         now: Instant,
@@ -337,13 +339,15 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
-        let was_refusing = entry.refusal.is_some();
-        if let Some(error) = error {
+        // a permanent error may concern only one key, so it must not hide that the server is full, for example
+        let weight = |error: &ServerError| error.kind() == ErrorKind::Transient;
+        let before = entry.refusal.as_ref().map(|(error, _)| weight(error));
+        if let Some(error) = error.filter(|error| Some(weight(error)) >= before) {
             entry.refusal = Some((error.clone(), now));
         }
         entry.refusal.take_if(|(_, at)| *at + CALM <= now);
         put(&mut self.refusing, node, entry.refusal.is_some());
-        was_refusing != entry.refusal.is_some()
+        before != entry.refusal.as_ref().map(|(error, _)| weight(error))
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have done so in vain.

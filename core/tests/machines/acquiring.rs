@@ -1176,5 +1176,9 @@ fn a_node_that_refuses_locks_is_reported_until_it_has_long_voted_again() {
     assert_eq!(changes_at(2_000, failed("OOM")), []);
     assert_eq!(changes_at(11_999, Said::Done), []);
     assert_eq!(changes_at(12_000, Said::Done), [(node(2), false)]);
-    assert_eq!(changes_at(13_000, failed("MISCONF")), [(node(2), true)]);
+    // an error that may concern only one key hides no trouble of the whole server
+    assert_eq!(changes_at(13_000, failed("WRONGTYPE")), [(node(2), true)]);
+    assert_eq!(changes_at(14_000, failed("MISCONF")), [(node(2), true)]);
+    assert_eq!(changes_at(15_000, failed("WRONGTYPE")), []);
+    assert_eq!(changes_at(16_000, failed("MISCONF")), []);
 }
