@@ -500,6 +500,10 @@ fn places(queue: &[u8]) -> impl Iterator<Item = QueueEntry<'_>> {
     })
 }
 
+fn place_of(waiter: &[u8], ends: i64) -> Vec<u8> {
+    [waiter, b":", format!("{ends:016}").as_bytes()].concat()
+}
+
 /// Writes a queue with the `others` and a new place for `waiter`, which lasts for `millis`.
 fn join_queue(
     run: &mut Run<'_, '_>,
@@ -512,10 +516,38 @@ fn join_queue(
     let ends = millis.saturating_mul(1_000).saturating_add(us);
     let last = others.iter().map(|place| place.ends).fold(ends, i64::max);
     let mut places: Vec<&[u8]> = others.iter().map(|place| place.text).collect();
-    let own = [waiter.as_ref(), b":", format!("{ends:016}").as_bytes()].concat();
+    let own = place_of(waiter, ends);
     places.push(&own);
     // if there is no memory for the place, the reply is the same
     let _ = run.set(queue, &places.concat(), ceil_millis(last - us));
+}
+
+/// Lets the place of `waiter` last for `ARGV[9]` from now. Returns false if it has no place in this `text`, or the write fails.
+fn renew_place(
+    run: &mut Run<'_, '_>,
+    queue: &Bytes,
+    text: &[u8],
+    waiter: &Bytes,
+) -> Result<bool, Failure> {
+    let Some(own) = places(text).position(|place| place.waiter == waiter) else {
+        return Ok(false);
+    };
+    let millis = run.number(9)?;
+    let renewed = place_of(
+        waiter,
+        millis.saturating_mul(1_000).saturating_add(run.us()),
+    );
+    let texts = places(text)
+        .enumerate()
+        .map(|(at, place)| if at == own { &renewed } else { place.text });
+    let text = texts.collect::<Vec<_>>().concat();
+    if run.redis(&[b"SET", queue, &text, b"KEEPTTL"]).is_err() {
+        return Ok(false);
+    }
+    if run.pttl(queue)? < millis {
+        run.redis(&[b"PEXPIRE", queue, millis.to_string().as_bytes()])?;
+    }
+    Ok(true)
 }
 
 fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
@@ -543,7 +575,7 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
         run.take(lock)?;
         return Ok(run.granted());
     }
-    if !waiter.is_empty() && others.len() < MOST {
+    if !waiter.is_empty() && !renew_place(run, queue, &text, waiter)? && others.len() < MOST {
         join_queue(run, queue, &others, waiter, run.number(9)?);
     }
     Ok(run.answer(match first {
@@ -558,10 +590,10 @@ fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let released = compare(holder.as_ref(), run.text(1)?);
     let waiter = run.text(2)?;
     let text = run.get(queue)?.unwrap_or_default();
-    let others: Vec<QueueEntry<'_>> = places(&text).filter(|it| it.waiter != waiter).collect();
-    let had_place = places(&text).count() > others.len();
-    let waiting = others.iter().filter(|place| place.ends > us);
-    let first = waiting.map(|place| place.waiter).min();
+    let others = places(&text).filter(|place| place.waiter != waiter && place.ends > us);
+    let others: Vec<QueueEntry<'_>> = others.collect();
+    let had_place = places(&text).any(|place| place.waiter == waiter);
+    let first = others.iter().map(|place| place.waiter).min();
     if released == 1 {
         run.redis(&[b"DEL", lock])?;
     }

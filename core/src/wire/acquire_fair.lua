@@ -41,7 +41,21 @@ if not holder then
     return {1, 0, us}
   end
 end
-local places, last = {}, us
+local answer = holder and {0, left, us} or {-6, math.ceil((ends - us) / 1000), us}
+if waiter == '' then
+  return answer
+end
+local own_end = us + tonumber(ARGV[9]) * 1000
+local digits = string.format('%016.0f', own_end)
+-- Waiters renew their places all the time. If each wrote the whole queue, 100 of them would send 2 MB a second to the replicas.
+local own = string.find(text, waiter, 1, true)
+if own and own % 83 == 1 and tonumber(redis.pcall('SETRANGE', queue, own + 66, digits)) then
+  if redis.call('PTTL', queue) < tonumber(ARGV[9]) then
+    redis.call('PEXPIRE', queue, ARGV[9])
+  end
+  return answer
+end
+local places, last = {}, own_end
 for at = 1, #text, 83 do
   local place = string.sub(text, at, at + 82)
   local till = tonumber(string.sub(place, 68)) or 0
@@ -50,14 +64,9 @@ for at = 1, #text, 83 do
     last = math.max(last, till)
   end
 end
-if waiter ~= '' and #places < 256 then
-  local till = us + tonumber(ARGV[9]) * 1000
-  places[#places + 1] = waiter .. ':' .. string.format('%016.0f', till)
-  local keep = math.ceil((math.max(last, till) - us) / 1000)
+if #places < 256 then
+  places[#places + 1] = waiter .. ':' .. digits
   -- without room for the place, the answer is the same
-  redis.pcall('SET', queue, table.concat(places), 'PX', string.format('%.0f', keep))
+  redis.pcall('SET', queue, table.concat(places), 'PX', string.format('%.0f', math.ceil((last - us) / 1000)))
 end
-if holder then
-  return {0, left, us}
-end
-return {-6, math.ceil((ends - us) / 1000), us}
+return answer

@@ -15,14 +15,13 @@ local text = redis.call('GET', KEYS[2]) or ''
 local places, last, first, left = {}, us, nil, false
 for at = 1, #text, 83 do
   local place = string.sub(text, at, at + 82)
-  local waiter = string.sub(place, 1, 66)
+  local waiter, till = string.sub(place, 1, 66), tonumber(string.sub(place, 68)) or 0
   if waiter == ARGV[2] then
     left = true
-  else
+  elseif till > us then
     places[#places + 1] = place
-    local till = tonumber(string.sub(place, 68)) or 0
     last = math.max(last, till)
-    if till > us and (not first or waiter < first) then
+    if not first or waiter < first then
       first = waiter
     end
   end

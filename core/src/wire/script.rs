@@ -45,7 +45,7 @@ pub const ACQUIRE: Script = Script {
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "4b3cbcbf2c8664b96a20ee40c3672b5f856fba59",
+    sha: "ae050592a23058f06a300e7a1a72fb7a4e6523c8",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "3f8b831b517decfc5047cc08ca941b4af2017151",
+    sha: "2a03dfc0d342452aa1c791aebb27920df9ddb6df",
     text: include_str!("release_fair.lua"),
 };
 

@@ -9,10 +9,11 @@
 
 use core::time::Duration;
 
-use quorlock_driver::{AcquireError, Client, Fencing, Problem, RestartCheck};
+use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Problem, RestartCheck};
+use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
-use quorlock_tests::servers::{Options, Server, statistics};
+use quorlock_tests::servers::{Options, Server, calls, statistics};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -20,6 +21,7 @@ on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
     a_user_without_scripts_is_told_what_to_allow,
+    a_waiter_renews_its_place_without_writing_the_whole_queue,
 );
 
 fn client(url: &str, fencing: Fencing) -> Client {
@@ -71,4 +73,32 @@ fn a_user_without_scripts_is_told_what_to_allow(plain: &Options) {
         error.to_string().contains("allow EVAL and EVALSHA"),
         "{error}"
     );
+}
+
+/// Each write goes to the replicas and to the append-only file, and a queue has up to 21 kB. A user without `SETRANGE` still
+/// keeps its place.
+fn a_waiter_renews_its_place_without_writing_the_whole_queue(plain: &Options) {
+    for (right, is_cheap) in [("+setrange", true), ("-setrange", false)] {
+        let server = Server::start(plain);
+        let mut connection = Connection::to(&server);
+        connection.order(&["ACL", "SETUSER", "default", right]);
+        connection.order(&["SET", "job", "another owner", "PX", "60000"]);
+        let waiter = client(&server.url(), Fencing::On)
+            .lock("job")
+            .fairness(Fairness::QUEUE);
+        let has_queue = smol::block_on(smol::future::or(
+            async { panic!("{:?}", waiter.acquire().await) },
+            async {
+                // a place lasts for a second
+                smol::Timer::after(Duration::from_millis(2_500)).await;
+                connection
+                    .call(&["EXISTS", "job:quorlock-queue:{job}"])
+                    .bytes()
+                    == b":1\r\n"
+            },
+        ));
+        assert!(has_queue);
+        // one for the other owner, and one for the new place
+        assert_eq!(calls(&server, "set") == 2, is_cheap);
+    }
 }
