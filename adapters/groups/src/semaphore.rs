@@ -147,16 +147,23 @@ impl Semaphore {
         if patience.is_zero() {
             return first_free(&permits).await.map_err(with_whole_time);
         }
+        let place = self.queue.join();
+        let mut tries = Tries::new(&permits);
+        // if the first permit is free, the search must not take a second one
+        if place.at_front().now_or_never().is_some()
+            && let Some((_, Ok(guard))) = tries.next(&permits, PAUSE.min(patience / 4)).await
+        {
+            return Ok(guard);
+        }
         // the first permit that is granted is ours, and the others are released
         let wait = |permit: &&Request| Box::pin(wait_for((*permit).clone(), left));
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
-        let place = self.queue.join();
         let mut search = pin!(async {
             place.at_front().await;
-            let (tries, visits) = (pin!(search(&permits, &waits_for)), pin!(visit(&permits)));
-            select(tries, visits).await.factor_first().0
+            let tries = pin!(search(&permits, tries, &waits_for));
+            select(tries, pin!(visit(&permits))).await.factor_first().0
         });
         let pause = |span| {
             let slept = sleep(&permits, span);
@@ -213,8 +220,7 @@ async fn wait_for(permit: Request, left: impl Fn() -> Duration) -> Result<Guard,
 }
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
-async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
-    let mut tries = Tries::new(permits);
+async fn search(permits: &[&Request], mut tries: Tries<'_>, waits_for: &AtomicUsize) -> Guard {
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
         tries.waiting.retain(|(number, _)| *number >= first);

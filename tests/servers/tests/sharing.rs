@@ -372,6 +372,19 @@ fn never_more_than_four_of_fifty_hold_a_permit() {
     assert!(longest <= 4 * clients.len());
 }
 
+/// A second permit, taken for a moment, would cost twice as much and could refuse the single try of another caller.
+#[test]
+fn a_caller_takes_only_one_of_the_free_permits() {
+    let fleet = Fleet::start(1);
+    let gpus = Semaphore::new(&client(&fleet), "gpu", 8);
+    block_on(block_on(gpus.acquire()).unwrap().release());
+    let before = calls(&fleet[0], "set");
+    for _ in 0..20 {
+        block_on(block_on(gpus.acquire()).unwrap().release());
+    }
+    assert_eq!(calls(&fleet[0], "set") - before, 20);
+}
+
 #[test]
 fn a_free_permit_is_found_at_once() {
     let fleet = Fleet::start(3);
