@@ -65,9 +65,9 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                 exit = Exit::UNAVAILABLE;
             }
             let keys: Vec<Bytes> = keys.into_iter().collect();
+            let mut held = Vec::new();
             for some in keys.chunks(AT_ONCE) {
                 let answers = join_all(some.iter().map(|key| observer.client.inspect(key))).await;
-                let mut held = Vec::new();
                 for (key, answer) in some.iter().zip(answers) {
                     // an error means that this key can't be a lock
                     if let Ok(status) = answer
@@ -76,13 +76,14 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                         held.push((key, status));
                     }
                 }
-                let locks = held.iter().map(|(_, status)| status);
-                observer.find_holders(locks).await;
-                for (key, status) in held {
-                    let line = observer.line(key.clone(), &status);
-                    if listed.insert((key.clone(), line.holding.state())) {
-                        lines.push(line);
-                    }
+            }
+            // only once, because a list of many clients blocks each server
+            let locks = held.iter().map(|(_, status)| status);
+            observer.find_holders(locks).await;
+            for (key, status) in held {
+                let line = observer.line(key.clone(), &status);
+                if listed.insert((key.clone(), line.holding.state())) {
+                    lines.push(line);
                 }
             }
         }
