@@ -153,9 +153,16 @@ impl CoreClient {
         {
             cluster.owners = owners;
             self.locks.set_slots(self.locks.cx.now, map);
-            // an old map may lack a node that a redirect has named
-            let has_retired = (is_first || !is_old) && self.retire();
-            whole &= has_retired && !is_old;
+            let others = self.locks.cx.nodes.members.difference(owners);
+            if !is_old {
+                whole &= self.retire(others);
+            } else if is_first {
+                // A dead seed would make each map old. The other seeds stay, because they may know more.
+                let is_dead =
+                    |node: &NodeId| self.links.get(node.index()).is_some_and(|it| !it.is_open());
+                self.retire(others.iter().filter(is_dead).collect());
+            }
+            whole &= !is_old;
         }
         if whole && owners.iter().all(|node| self.is_ready(node)) {
             if let Some(cluster) = &mut self.cluster {
@@ -164,7 +171,7 @@ impl CoreClient {
         } else {
             self.want_slots_later();
         }
-        // With a map, the locks may use all seeds. Without one, they ask this node, and follow its redirects.
+        // A map ends the wait of all seeds. If this node has sent none, the locks ask it, and follow its redirects.
         for other in self.locks.cx.nodes.members {
             let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
             if is_new && (other == node || !self.waits_for_map(other)) {
@@ -185,13 +192,12 @@ impl CoreClient {
         link.is_some_and(|link| link.phase == LinkPhase::Ready)
     }
 
-    /// Drops the nodes that have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
-    fn retire(&mut self) -> bool {
+    /// Drops these nodes, which have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
+    fn retire(&mut self, nodes: NodeSet) -> bool {
         // a command that waits to be sent also needs an answer
         self.flush();
-        let owners = self.cluster.as_ref().map_or(NodeSet::EMPTY, |it| it.owners);
         let mut all = true;
-        for node in self.locks.cx.nodes.members.difference(owners) {
+        for node in nodes {
             let Some(link) = self.links.get_mut(node.index()) else {
                 continue;
             };

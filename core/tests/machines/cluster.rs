@@ -363,10 +363,11 @@ fn a_single_try_waits_for_the_map_of_a_slow_seed() {
     assert!(world.sent("a").contains("foo"));
 }
 
-/// The seeds are far away, so the client has asked the second one before the first one answers. A third seed is dead.
+/// The seeds are far away, so the client has asked the second one before the first one answers. Of two further seeds, one is
+/// dead, and one may know more than this map.
 #[test]
 fn the_first_map_counts_even_if_it_is_late() {
-    let mut world = World::new(&["a", "b", "dead"]);
+    let mut world = World::new(&["a", "b", "dead", "slow"]);
     world.acquire("foo", Wait::Try);
     for (host, millis) in [("a", 0), ("b", 100)] {
         world.connect(host);
@@ -377,6 +378,7 @@ fn the_first_map_counts_even_if_it_is_late() {
     world.receive("a", &World::slots(&[(0, 8_191, "b"), (8_192, 16_383, "a")]));
     assert!(world.sent("a").contains("foo"));
     assert_eq!(world.find("dead"), None);
+    assert!(world.find("slow").is_some());
 }
 
 /// Two primaries on different hosts announce no host, and the same port.
