@@ -128,7 +128,7 @@ impl Semaphore {
     /// short `patience` may end before all permits were tried.
     ///
     /// # Errors
-    /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is
+    /// The error of a permit that another caller holds, or else of the permit that was refused last with a reason. With `Duration::ZERO`, it is
     /// always the latter. A permit that is refused permanently only counts if all are.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
@@ -148,10 +148,11 @@ impl Semaphore {
             return first_free(&permits).await.map_err(with_whole_time);
         }
         let place = self.queue.join();
-        let mut tries = Tries::new(&permits);
-        // if the first permit is free, the search must not take a second one
-        if place.at_front().now_or_never().is_some()
-            && let Some((_, Ok(guard))) = tries.next(&permits, PAUSE.min(patience / 4)).await
+        // The search would take a second permit for a moment, even if the first one is free. So try that one first, if there is
+        // time to spare. A slow try is cancelled, because it would block the requests below.
+        if patience >= 10 * PAUSE
+            && place.at_front().now_or_never().is_some()
+            && let Some((_, Ok(guard))) = Tries::new(&permits).next(&permits, PAUSE).await
         {
             return Ok(guard);
         }
@@ -162,8 +163,8 @@ impl Semaphore {
         let waits_for = AtomicUsize::new(1);
         let mut search = pin!(async {
             place.at_front().await;
-            let tries = pin!(search(&permits, tries, &waits_for));
-            select(tries, pin!(visit(&permits))).await.factor_first().0
+            let (tries, visits) = (pin!(search(&permits, &waits_for)), pin!(visit(&permits)));
+            select(tries, visits).await.factor_first().0
         });
         let pause = |span| {
             let slept = sleep(&permits, span);
@@ -171,7 +172,7 @@ impl Semaphore {
         };
         let mut span = STEP;
         let mut step = pause(span);
-        let mut contended = None;
+        let (mut contended, mut outage) = (None, None);
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
@@ -184,8 +185,11 @@ impl Semaphore {
                         Ok(permit) => return Ok(permit),
                         // the nodes may have had no time to answer for the last permit
                         Err(error) if still.is_empty() => {
-                            return Err(with_whole_time(contended.unwrap_or(error)));
+                            let has_no_reason = matches!(error, AcquireError::Deadline { .. });
+                            let reason = contended.or(outage.filter(|_| has_no_reason));
+                            return Err(with_whole_time(reason.unwrap_or(error)));
                         }
+                        Err(error @ AcquireError::Unreachable { .. }) => outage = Some(error),
                         Err(error @ AcquireError::Contended { .. }) => contended = Some(error),
                         Err(_) => {}
                     }
@@ -220,7 +224,8 @@ async fn wait_for(permit: Request, left: impl Fn() -> Duration) -> Result<Guard,
 }
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
-async fn search(permits: &[&Request], mut tries: Tries<'_>, waits_for: &AtomicUsize) -> Guard {
+async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
+    let mut tries = Tries::new(permits);
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
         tries.waiting.retain(|(number, _)| *number >= first);

@@ -385,6 +385,19 @@ fn a_caller_takes_only_one_of_the_free_permits() {
     assert_eq!(calls(&fleet[0], "set") - before, 20);
 }
 
+/// A request that waits behind a slow try of the same caller has asked no node. Its error must not hide the outage.
+#[test]
+fn the_error_of_a_semaphore_names_frozen_nodes() {
+    let fleet = Fleet::start(1);
+    fleet[0].pause();
+    for (permits, millis) in [(1, 300), (1, 1_200), (2, 1_200)] {
+        let gpus = Semaphore::new(&client(&fleet), "gpu", permits);
+        let refused = block_on(gpus.acquire_within(Duration::from_millis(millis))).unwrap_err();
+        let is_outage = matches!(refused, AcquireError::Unreachable { .. });
+        assert!(is_outage, "{permits} in {millis} ms: {refused}");
+    }
+}
+
 #[test]
 fn a_free_permit_is_found_at_once() {
     let fleet = Fleet::start(3);
