@@ -328,8 +328,8 @@ impl Nodes {
         }
     }
 
-    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins, ends or
-    /// gets worse.
+    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins or ends, or
+    /// if a transient error replaces a permanent one.
     pub(crate) fn note_vote(
         &mut self,
         now: Instant,
