@@ -128,8 +128,9 @@ impl Semaphore {
     /// short `patience` may end before all permits were tried.
     ///
     /// # Errors
-    /// The error of a permit that another caller holds, or else of the permit that was refused last with a reason. With `Duration::ZERO`, it is
-    /// always the latter. A permit that is refused permanently only counts if all are.
+    /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is
+    /// always the latter. A permit that is refused permanently only counts if all are. [`AcquireError::Deadline`] does not hide
+    /// an outage that another permit has met.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();

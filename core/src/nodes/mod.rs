@@ -340,14 +340,15 @@ impl Nodes {
             return false;
         };
         // a permanent error may concern only one key, so it must not hide that the server is full, for example
-        let weight = |error: &ServerError| error.kind() == ErrorKind::Transient;
-        let before = entry.refusal.as_ref().map(|(error, _)| weight(error));
-        if let Some(error) = error.filter(|error| Some(weight(error)) >= before) {
+        let before = entry.refusal.as_ref().map(|(error, _)| error.kind());
+        if let Some(error) = error
+            && (error.kind() == ErrorKind::Transient || before != Some(ErrorKind::Transient))
+        {
             entry.refusal = Some((error.clone(), now));
         }
         entry.refusal.take_if(|(_, at)| *at + CALM <= now);
         put(&mut self.refusing, node, entry.refusal.is_some());
-        before != entry.refusal.as_ref().map(|(error, _)| weight(error))
+        before != entry.refusal.as_ref().map(|(error, _)| error.kind())
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have done so in vain.
