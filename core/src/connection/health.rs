@@ -3,9 +3,6 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use bytes::BytesMut;
-use quorlock_resp::encode;
-
 use super::Session;
 use crate::config::{Config, Credentials, NodeConfig, Timing};
 use crate::nodes::id::Conn;
@@ -13,7 +10,7 @@ use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::random::Random;
 use crate::wire::command::{CommandId, Operation};
-use crate::wire::key_names::{COUNTERS, PADDING};
+use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
 
@@ -131,16 +128,14 @@ impl Link {
         self.session.send(now, NodeRequest::Replicas, question);
     }
 
-    /// Call this before a command that may raise a token counter. It adds the [`PADDING`] to the counters: not for the first few
+    /// Call this before a command that may raise a token counter. It sends the [`PADDING`]: not for the first few
     /// locks, where it would cost more than it saves, and again now and then, because the server may have lost it. A cluster has a
     /// set for each slot, and there the plain list saves memory.
     pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
         self.counted = self.counted.wrapping_add(1);
         let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;
         if self.counted == 16 && config.fencing == Fencing::On && !in_cluster() {
-            let mut command = BytesMut::new();
-            encode::command(&mut command, &[b"ZADD", COUNTERS, b"0", PADDING]);
-            self.session.send(now, NodeRequest::Unchecked, &command);
+            self.session.send(now, NodeRequest::Unchecked, PADDING);
         }
     }
 

@@ -21,10 +21,11 @@ pub(crate) const QUEUE: &[u8] = b":quorlock-queue";
 /// The channel on which a node reports that a lock is free.
 pub(crate) const CHANNEL: &[u8] = b":quorlock-free";
 
-/// A member of [`COUNTERS`] that is no counter. A server stores a sorted set of up to 128 short members as a plain list, in which
-/// `ZADD` takes up to five times as long. A member of more than 64 bytes prevents that (`zset-max-listpack-value`).
-pub(crate) const PADDING: &[u8] =
-    b"this member is long, so that the server does not store the set as a plain list";
+/// The encoded `ZADD` that gives [`COUNTERS`] a member that is no counter. A server stores a sorted set of up to 128 short members
+/// as a plain list, in which `ZADD` takes up to five times as long. A member of more than 64 bytes prevents that
+/// (`zset-max-listpack-value`).
+pub(crate) const PADDING: &[u8] = b"*4\r\n$4\r\nZADD\r\n$15\r\nquorlock:tokens\r\n$1\r\n0\r\n\
+    $78\r\nthis member is long, so that the server does not store the set as a plain list\r\n";
 
 /// The name of the counter for `key`: four hexadecimal digits. Several keys share a counter.
 #[must_use]

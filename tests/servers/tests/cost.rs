@@ -282,13 +282,18 @@ impl Granting {
 
 /// Takes what the client has written to a node, and answers it.
 fn answer(client: &mut CoreClient, now: Instant, conn: Conn, bytes: &[u8]) {
-    let mut written = 0;
+    let (mut written, mut has_padding) = (0, false);
     let Ok(()) = client.write(conn, |bytes| {
         written += bytes.len();
+        has_padding |= bytes.windows(10).any(|it| it == b"plain list");
         Ok::<_, Infallible>(bytes.len())
     });
     assert!(written > 0);
     client.handle_input(now, conn, bytes);
+    // now and then, a second `ZADD` adds a long member to the counters
+    if has_padding {
+        client.handle_input(now, conn, b":1\r\n");
+    }
 }
 
 #[test]
