@@ -468,9 +468,12 @@ fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
             assert_eq!(sent.starts_with(ASKING), redirect.starts_with("-ASK"));
         } else {
             world.to(4_600);
-            // after `ASK`, the slot is still on the former node
-            let has_failed = matches!(world.events()[..], [Event::ExtendFailed(_)]);
-            assert!(has_failed || world.sent("b").contains(script::EXTEND.sha));
+            if redirect.starts_with("-ASK") {
+                // the slot is still on the former node
+                assert!(world.sent("b").contains(script::EXTEND.sha));
+            } else {
+                assert!(matches!(world.events()[..], [Event::ExtendFailed(_)]));
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorlock_core::{
     AcquireRequest, ClusterConfig, Config, Conn, CoreClient, Endpoint, Event, Fairness, Fencing,
-    Instant, LockId, NodeId, Output, Replication, RestartCheck, Ttl, Wait, server::script,
+    Instant, LockId, NodeId, Output, Problem, Replication, RestartCheck, Ttl, Wait, server::script,
 };
 
 use super::wire::{HELLO, Outputs, RUN, info, written};
@@ -170,12 +170,12 @@ impl World {
         self.receive(host, &info(RUN));
         self.receive(host, self.trial);
         self.receive(host, &"+OK\r\n".repeat(script::ALL.len()));
-        // a seed waits for the first map
-        let problem = self.client.problem(self.now, conn.node());
-        assert!(
-            problem.is_none() || !self.client.knows_all_slots(),
-            "{problem:?}"
-        );
+        // a seed waits for the first map; these keys are in both halves of the slots
+        let has_map = [b"bar", b"foo"]
+            .iter()
+            .any(|key| self.client.voters(*key).is_some());
+        let expected = (!has_map).then_some(Problem::Connecting);
+        assert_eq!(self.client.problem(self.now, conn.node()), expected);
     }
 
     pub(crate) fn sent(&mut self, host: &str) -> String {
