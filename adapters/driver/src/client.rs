@@ -158,7 +158,7 @@ impl Client {
     pub async fn close(&self, timeout: Duration) -> CloseReport {
         self.handle.state.close(timeout);
         let client = &self.handle.state;
-        let closed = client.closed.wait(|closed| *closed).await;
+        let closed = client.changes.wait(|it| it.closed).await;
         CloseReport {
             unconfirmed: NodeNames::new(closed.unconfirmed, &client.names()),
         }

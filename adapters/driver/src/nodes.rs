@@ -144,9 +144,9 @@ impl NodeWatch {
     /// report.
     pub async fn changed(&mut self) -> Option<Vec<NodeStatus>> {
         let told = self.told;
-        let news = self.client.node_changes.wait(move |changes| {
-            let fresh = changes.count != told;
-            (fresh || changes.ended).then_some(fresh.then_some(changes.count))
+        let news = self.client.changes.wait(move |changes| {
+            let fresh = changes.nodes != told;
+            (fresh || changes.closed.is_some()).then_some(fresh.then_some(changes.nodes))
         });
         self.told = news.await?;
         Some(NodeStatus::last(&self.client.lock(), self.client.now()))

@@ -45,11 +45,13 @@ const WARN_AGAIN: Duration = Duration::from_mins(1);
 /// The names of all nodes of a client, in the order of their configuration.
 pub(crate) type AllNames = Arc<Vec<String>>;
 
-/// Counts the changes of nodes. `ended` means that the client's task has ended.
+/// The changes of a client that callers can wait for.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct NodeChanges {
-    pub(crate) count: u64,
-    pub(crate) ended: bool,
+pub(crate) struct ClientChanges {
+    /// How often nodes have changed.
+    pub(crate) nodes: u64,
+    /// Set when the client's task has ended.
+    pub(crate) closed: Option<Closed>,
 }
 
 /// Clients, guards and pending acquisitions share this. Dropping the last one closes the client.
@@ -96,9 +98,7 @@ pub(crate) struct ClientState {
     /// How long before the end of validity a holder is told that its lock is lost.
     pub(crate) lost_notice: Duration,
     pub(crate) max_ttl: Duration,
-    /// Set when the client is closed or its task has ended.
-    pub(crate) closed: Watched<Option<Closed>>,
-    pub(crate) node_changes: Watched<NodeChanges>,
+    pub(crate) changes: Watched<ClientChanges>,
     /// In the order of the core's nodes.
     connections: Mutex<Vec<Transport>>,
     shared: Mutex<Shared>,
@@ -154,8 +154,7 @@ impl ClientState {
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
             max_ttl: config.max_ttl.as_duration(),
-            closed: Watched::default(),
-            node_changes: Watched::default(),
+            changes: Watched::default(),
             connections: Mutex::new(connections),
             shared: Mutex::new(Shared {
                 core,
@@ -308,8 +307,8 @@ impl ClientState {
         });
     }
 
-    /// Marks all locks as abandoned, because the client's task has ended.
-    pub(crate) fn end(&self) {
+    /// The client's task has ended: marks all locks as abandoned, and then reports the end. Only the first report counts.
+    pub(crate) fn end(&self, report: Closed) {
         let mut wakers = Wakers::new();
         let mut shared = self.lock();
         shared.ended = true;
@@ -332,16 +331,8 @@ impl ClientState {
         self.connections().clear();
         self.relay.wake_all();
         wake(&mut wakers);
-        self.node_changes.change(|changes| changes.ended = true);
-        let unconfirmed = NodeSet::first(self.names().len());
-        self.set_closed(Closed { unconfirmed });
-    }
-
-    /// Reports that the client is closed. Only the first report counts.
-    pub(crate) fn set_closed(&self, report: Closed) {
-        self.closed.change(|closed| {
-            closed.get_or_insert(report);
-        });
+        self.changes
+            .change(|it| it.closed = it.closed.or(Some(report)));
     }
 
     /// Writes the output of the core, as far as the sockets accept it without blocking. Returns true if nothing is left to

@@ -19,7 +19,7 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant as Monotonic;
 
-use quorlock_core::{Event, Instant, Keys, NodeId, Output};
+use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output, event::Closed};
 
 use crate::address::Address;
 use crate::connection::Transport;
@@ -61,7 +61,8 @@ pub(crate) struct Driver {
     /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
     /// before this time can be read now.
     looked_at: Instant,
-    closed: bool,
+    /// The report of the core, once it is closed.
+    closed: Option<Closed>,
     /// Empty between two turns; kept to reuse its memory.
     effects: Effects,
     /// Whether other tasks have run since the last turn. Those that were just woken may have made new requests.
@@ -118,7 +119,7 @@ impl Driver {
             alarm: None,
             deadline: None,
             looked_at: Instant::ORIGIN,
-            closed: false,
+            closed: None,
             effects: Effects::default(),
             gathered: false,
             is_quiet: true,
@@ -242,8 +243,8 @@ impl Driver {
         }
         if shared.core.knows_all_slots() != knew_all_slots {
             // the core has no event for this, and `ready` waits for it
-            let changes = &self.client.node_changes;
-            changes.update(&mut effects.wakers, |it| it.count += 1);
+            let changes = &self.client.changes;
+            changes.update(&mut effects.wakers, |it| it.nodes += 1);
         }
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();
@@ -289,10 +290,9 @@ impl Driver {
         for (event, state) in effects.events.drain(..) {
             log::event(&event, state.as_deref(), &names);
             if let Event::Closed(closed) = event {
-                self.closed = true;
-                self.client.set_closed(closed);
+                self.closed = Some(closed);
             } else if let Event::Node(_) = event {
-                self.client.node_changes.change(|nodes| nodes.count += 1);
+                self.client.changes.change(|it| it.nodes += 1);
             }
         }
     }
@@ -369,7 +369,8 @@ impl Future for Driver {
             if last {
                 this.turns = 0;
             }
-            if this.closed {
+            if let Some(report) = this.closed {
+                this.client.end(report);
                 return Poll::Ready(());
             }
             // a node that has sent results for many callers needs no pause
@@ -399,8 +400,9 @@ fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address, large
 }
 
 impl Drop for Driver {
-    /// The client was closed, or the runtime was dropped: tells all waiting tasks.
+    /// If the runtime was dropped before the client was closed, this tells all waiting tasks.
     fn drop(&mut self) {
-        self.client.end();
+        let unconfirmed = NodeSet::first(self.client.names().len());
+        self.client.end(Closed { unconfirmed });
     }
 }

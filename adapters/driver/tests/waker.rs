@@ -341,3 +341,25 @@ fn a_caller_that_waits_for_its_own_client_sets_a_timer_for_the_warning() {
     let warns_in = runtime.with(|it| it.timer.unwrap()) - Instant::now();
     assert!((8..=10).contains(&warns_in.as_secs()), "{warns_in:?}");
 }
+
+#[test]
+fn no_node_votes_once_the_caller_of_close_is_woken() {
+    /// Reads the state of the node at once, as a caller on another thread may do.
+    struct Caller(Client, Mutex<Option<bool>>);
+
+    impl Wake for Caller {
+        fn wake(self: Arc<Self>) {
+            let votes = self.0.nodes().iter().any(|node| node.problem.is_none());
+            *self.1.lock().unwrap() = Some(votes);
+        }
+    }
+
+    let (_runtime, client, mut task, _guard) = start();
+    let caller = Arc::new(Caller(client.clone(), Mutex::default()));
+    let waker = Waker::from(Arc::clone(&caller));
+    let mut closing = pin!(client.close(LONG));
+    let first = closing.as_mut().poll(&mut Context::from_waker(&waker));
+    assert!(first.is_pending());
+    assert!((0..20).any(|_| task.poll().is_some()));
+    assert_eq!(*caller.1.lock().unwrap(), Some(false));
+}
