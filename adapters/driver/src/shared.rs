@@ -1,8 +1,9 @@
 //! The state that the handles, the guards and the task of one client share.
 //!
 //! One mutex protects the core and the table of locks. It is held only while the core works: no system call runs under it, and no
-//! task is woken. Another mutex protects the connections; only reads and writes that never block run under it. The order of
-//! the mutexes is: connections, core, and then one of the [mailboxes](crate::mailbox) or the state of a lock.
+//! task is woken. Another mutex protects the connections. The sockets, the steps of connecting and the function for logins are
+//! polled under it, so they must not block. The order of the mutexes is: connections, core, and then one of the
+//! [mailboxes](crate::mailbox) or the state of a lock.
 
 use core::convert::Infallible;
 use core::task::Context;
@@ -27,7 +28,7 @@ use crate::lock_state::{LockProgress, LockState};
 use crate::login::Provider;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
 use crate::metrics::Metrics;
-use crate::mutex::locked;
+use crate::mutex::{locked, try_locked};
 use crate::relay::Relay;
 use crate::runtime::Runtime;
 use crate::tls::Tls;
@@ -340,7 +341,7 @@ impl ClientState {
     ///
     /// The task does the same. A caller does it if its request is alone, or if the process may end before the task runs.
     fn send(&self) -> Option<bool> {
-        let mut connections = self.connections.try_lock().ok()?;
+        let mut connections = try_locked(&self.connections)?;
         let mut shared = self.lock();
         let Some(waker) = self.inbox.waker() else {
             return Some(true);

@@ -31,6 +31,7 @@ struct Controls {
     timer: Option<Instant>,
     writes: usize,
     writes_fail: bool,
+    writes_panic: bool,
 }
 
 impl ByHand {
@@ -95,6 +96,7 @@ impl Stream for Socket {
     }
 
     fn poll_write(&mut self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        assert!(!self.1.with(|it| it.writes_panic), "a fault of the runtime");
         if self.1.with(|it| it.writes_fail) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -204,6 +206,16 @@ fn a_write_that_fails_in_a_caller_wakes_the_task() {
     runtime.with(|it| it.writes_fail = true);
     let _caller = acquire(&client, 1, LONG);
     assert!(task.is_woken());
+}
+
+#[test]
+fn callers_still_write_after_a_socket_has_panicked_in_another_caller() {
+    let (runtime, client, _task, guard) = start();
+    runtime.with(|it| it.writes_panic = true);
+    assert!(thread::spawn(move || drop(guard)).join().is_err());
+    runtime.with(|it| (it.writes_panic, it.writes) = (false, 0));
+    let _caller = acquire(&client, 1, LONG);
+    assert_eq!(runtime.with(|it| it.writes), 1);
 }
 
 #[test]
