@@ -95,12 +95,12 @@ enum SocketState {
     Up(Box<dyn Stream>),
 }
 
-/// Everything that has happened to a connection, in the order in which the core must learn it.
+/// What has happened to a connection, in the order in which the core must learn it. The [input](Transport::input) comes after
+/// `connected`.
 #[derive(Debug, Default)]
 pub(crate) struct TransportEvents {
     pub(crate) credentials: Option<Credentials>,
     pub(crate) connected: bool,
-    pub(crate) received: bool,
     pub(crate) probed: bool,
     pub(crate) failed: Option<String>,
 }
@@ -299,7 +299,6 @@ impl Transport {
                     self.taken += len;
                     self.flood.received(len, now);
                     self.read = self.rests();
-                    self.news.received = true;
                     self.input
                         .extend_from_slice(scratch.get(..len).unwrap_or(scratch));
                 }

@@ -65,7 +65,6 @@ fn after_a_failed_write_the_last_words_are_read_first() {
     assert_eq!(connection.output, b"uest"[..]);
     assert!(!connection.is_read());
     let news = receive(&mut connection);
-    assert!(news.received);
     assert_eq!(connection.input, words);
     assert_eq!(news.failed.as_deref(), Some("broken pipe"));
     assert!(
@@ -83,7 +82,7 @@ fn the_end_of_the_stream_comes_after_what_was_sent() {
     let news = receive(&mut connection);
     assert_eq!(connection.input, b"+OK\r\n"[..]);
     let reason = "the server closed the connection";
-    assert!(news.received && !news.connected);
+    assert!(!news.connected);
     assert_eq!(news.failed.as_deref(), Some(reason));
 }
 
@@ -94,7 +93,8 @@ fn a_write_that_waits_does_not_keep_from_reading() {
         ..Script::default()
     });
     assert!(!send(&mut connection));
-    assert!(receive(&mut connection).received);
+    receive(&mut connection);
+    assert_eq!(connection.input, b"+OK\r\n"[..]);
     assert!(connection.is_read());
 }
 
@@ -164,10 +164,10 @@ fn what_belongs_to_an_old_connection_is_forgotten() {
     });
     let mut cx = Context::from_waker(Waker::noop());
     connection.receive(&mut cx, &mut [0; 100], Instant::now());
-    assert!(connection.news.received);
+    assert_eq!(connection.input, b"+half"[..]);
     connection.disconnect();
     assert!(connection.input.is_empty() && connection.output.is_empty());
     let news = receive(&mut connection);
-    assert!(!news.received && news.failed.is_none());
+    assert!(connection.input.is_empty() && news.failed.is_none());
     assert!(!news.connected && !news.probed && news.credentials.is_none());
 }

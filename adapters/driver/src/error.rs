@@ -174,21 +174,28 @@ pub struct Lost {
 }
 
 /// Why a client does not hold a lock any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LostCause {
     /// The runtime was dropped, so the lease is not renewed any more. The holder is told at once.
+    #[error("the lock is not renewed any more: its runtime was dropped")]
     Abandoned,
     /// The clock of this machine went back, so the client can't know how long the lease still lasts.
+    #[error("the lock is lost: this machine's clock went back")]
     ClockWentBack,
     /// The client was closed, which released the lock.
+    #[error("the lock was released: its client was closed")]
     Closed,
     /// The validity ended.
+    #[error("the lock is lost: its validity ended")]
     Expired,
     /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews or releases the lease.
+    #[error("the lock is lost: its key is missing on too many nodes")]
     KeyMissing,
     /// Another owner has the key on a quorum of the nodes. The holder is told at once.
+    #[error("the lock is lost: another owner has it")]
     Overtaken,
     /// The guard was released or dropped.
+    #[error("the lock was released")]
     Released,
 }
 
@@ -199,20 +206,6 @@ impl LostCause {
             Self::ClockWentBack | Self::Expired | Self::KeyMissing | Self::Overtaken => true,
             Self::Abandoned | Self::Closed | Self::Released => false,
         }
-    }
-}
-
-impl fmt::Display for LostCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Abandoned => "the lock is not renewed any more: its runtime was dropped",
-            Self::ClockWentBack => "the lock is lost: this machine's clock went back",
-            Self::Closed => "the lock was released: its client was closed",
-            Self::Expired => "the lock is lost: its validity ended",
-            Self::KeyMissing => "the lock is lost: its key is missing on too many nodes",
-            Self::Overtaken => "the lock is lost: another owner has it",
-            Self::Released => "the lock was released",
-        })
     }
 }
 

@@ -97,8 +97,7 @@ impl Guard {
     /// Wakes the tasks that wait in [`lost`](Self::lost), and returns the id of the lock. This must come before the release is
     /// sent: from then on, another client may hold the lock.
     fn end(&self) -> LockId {
-        self.state.end_and_wake(LostCause::Released);
-        self.state.id()
+        self.state.end_and_wake(LostCause::Released)
     }
 
     /// Replaces the time of the last request by that of all requests, for a caller that has made several.
@@ -399,7 +398,6 @@ impl Future for LostFuture {
                 let valid_until = clock.deadline(until);
                 // once this future has reported the loss, a late renewal must not undo it
                 this.state.end_and_wake(cause);
-                this.client.relay.wake_all();
                 return Poll::Ready(Lost { cause, valid_until });
             }
             let told_at = clock.deadline(until.saturating_sub(notice));

@@ -440,13 +440,17 @@ impl Shared {
     ) -> Option<Arc<LockState>> {
         self.metrics.count(event);
         let none = NodeSet::EMPTY;
-        let (lock, is_last, failed) = match event {
-            Event::Acquired(acquired) => (acquired.lock, false, none),
-            Event::AcquireFailed(failed) => (failed.lock, true, none),
-            Event::ExtendFailed(failed) => (failed.lock, false, failed.failed),
-            Event::Extended(extended) => (extended.lock, false, none),
-            Event::Lost(lost) => (lost.lock, false, none),
-            Event::Released(released) => (released.lock, true, released.report.unknown),
+        let (lock, failed, outcome) = match event {
+            Event::Acquired(it) => (it.lock, none, Some(Outcome::Granted(it.clone()))),
+            Event::AcquireFailed(it) => (it.lock, none, Some(Outcome::Refused(it.clone()))),
+            Event::ExtendFailed(it) => (it.lock, it.failed, None),
+            Event::Extended(it) => (it.lock, none, None),
+            Event::Lost(it) => (it.lock, none, None),
+            Event::Released(it) => (
+                it.lock,
+                it.report.unknown,
+                Some(Outcome::Released(*it, now)),
+            ),
             Event::Inspected(found) => {
                 if let Some(inspection) = self.inspections.remove(&found.user_data) {
                     inspection.update(wakers, |it| *it = Some(Ok(found.clone())));
@@ -455,7 +459,7 @@ impl Shared {
             }
             Event::Closed(_) | Event::Node(_) => return None,
         };
-        let state = if is_last {
+        let state = if matches!(event, Event::AcquireFailed(_) | Event::Released(_)) {
             self.locks.remove(&lock)
         } else {
             self.locks.get(&lock).map(Arc::clone)
@@ -471,18 +475,9 @@ impl Shared {
                 it.ended
             }
         });
-        let outcome = match event {
-            Event::Acquired(acquired) => Outcome::Granted(acquired.clone()),
-            Event::AcquireFailed(failed) => Outcome::Refused(failed.clone()),
-            Event::Released(released) => Outcome::Released(*released, now),
-            Event::Closed(_)
-            | Event::ExtendFailed(_)
-            | Event::Extended(_)
-            | Event::Inspected(_)
-            | Event::Lost(_)
-            | Event::Node(_) => return Some(state),
-        };
-        outcomes.put(&state, outcome, wakers);
+        if let Some(outcome) = outcome {
+            outcomes.put(&state, outcome, wakers);
+        }
         Some(state)
     }
 
@@ -494,10 +489,9 @@ impl Shared {
         wakers: &mut Wakers,
         change: impl FnOnce(&mut LockProgress) -> Option<LostCause>,
     ) -> bool {
-        let mut loss = None;
-        state.progress.update(wakers, |it| {
+        let loss = state.progress.update(wakers, |it| {
             let cause = change(it);
-            loss = it.first_loss(cause);
+            it.first_loss(cause)
         });
         if let Some(cause) = loss {
             self.metrics.lost += 1;

@@ -100,15 +100,6 @@ impl Effects {
     }
 }
 
-struct Activity {
-    /// Another turn must follow: the core has more events or bytes, or a new connection must be polled.
-    unfinished: bool,
-    /// Everything that has arrived was read.
-    read: bool,
-    /// A node has sent so much that the others have their turn first.
-    rests: bool,
-}
-
 impl Driver {
     pub(crate) fn new(client: Arc<ClientState>) -> Self {
         let largest_reply = client.lock().core.config().decode_limits().frame;
@@ -127,8 +118,8 @@ impl Driver {
         }
     }
 
-    /// One round of the loop. `last` is true in the last round of a poll.
-    fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> Activity {
+    /// One round of the loop. `last` is true in the last round of a poll. Returns true if the task may sleep now.
+    fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> bool {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
         let now = client.runtime.now();
@@ -137,6 +128,7 @@ impl Driver {
         }
         let mut effects = mem::take(&mut self.effects);
         let now = self.consult(&mut connections, last, &mut effects);
+        // the core has more events or bytes, or a new connection must be polled
         let mut unfinished = effects.events.len() == EVENTS || !effects.connections.is_empty();
         for (output, address) in effects.connections.drain(..) {
             self.change(&mut connections, &output, address);
@@ -146,17 +138,15 @@ impl Driver {
             connection.send(cx);
             unfinished |= was_full && connection.takes_output();
         }
-        let read = connections.iter().all(Transport::is_read);
+        unfinished |= !connections.iter().all(Transport::is_read);
         let rests = connections.iter().any(Transport::rests);
         drop(connections);
         self.gathered = effects.callers() > 0;
         self.tell(&mut effects, now);
         self.effects = effects;
-        Activity {
-            unfinished,
-            read,
-            rests,
-        }
+        // a node that has sent results for many callers needs no pause
+        unfinished |= rests && self.gathered;
+        !unfinished && self.closed.is_none() && self.sleep(cx, rests).is_pending()
     }
 
     /// Passes everything that has happened to the core, and collects its output. Nothing else in this task calls the core.
@@ -184,7 +174,7 @@ impl Driver {
             if news.connected {
                 shared.core.handle_connected(now, conn);
             }
-            if news.received {
+            if !connection.input.is_empty() {
                 shared.core.handle_input(now, conn, &connection.input);
                 connection.input.clear();
             }
@@ -361,11 +351,7 @@ impl Future for Driver {
         for _ in 0..TURNS {
             this.turns += 1;
             let last = this.turns >= TURNS;
-            let Activity {
-                unfinished,
-                read,
-                rests,
-            } = this.turn(cx, last);
+            let sleeps = this.turn(cx, last);
             if last {
                 this.turns = 0;
             }
@@ -373,9 +359,7 @@ impl Future for Driver {
                 this.client.end(report);
                 return Poll::Ready(());
             }
-            // a node that has sent results for many callers needs no pause
-            let has_more_results = rests && this.gathered;
-            if !unfinished && !has_more_results && read && this.sleep(cx, rests).is_pending() {
+            if sleeps {
                 this.turns = 0;
                 this.gathered = false;
                 return Poll::Pending;

@@ -62,19 +62,20 @@ impl<S> Watched<S> {
 
     /// Changes the value, and moves the wakers of all waiting futures to `wakers`. The caller must wake them without holding
     /// a mutex, because that may run foreign code.
-    pub(crate) fn update(&self, wakers: &mut Wakers, change: impl FnOnce(&mut S)) {
+    pub(crate) fn update<T>(&self, wakers: &mut Wakers, change: impl FnOnce(&mut S) -> T) -> T {
         let mut inner = self.lock();
-        change(&mut inner.value);
         if let Some(waiting) = &mut inner.waiting {
             wakers.extend(waiting.wakers.drain(..).map(|(_, waker)| waker));
         }
+        change(&mut inner.value)
     }
 
     /// Changes the value, and wakes all waiting futures. The caller must not hold a mutex.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut S)) {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut S) -> T) -> T {
         let mut wakers = Wakers::new();
-        self.update(&mut wakers, change);
+        let result = self.update(&mut wakers, change);
         wake(&mut wakers);
+        result
     }
 
     /// Waits until `check` returns a value. It runs at each poll, and each change wakes the future.

@@ -227,7 +227,7 @@ fn the_first_of_many_callers_wakes_the_others() {
 }
 
 #[test]
-fn the_first_of_many_watchers_of_a_released_lock_wakes_the_others() {
+fn a_release_wakes_all_watchers_of_the_lock_and_its_caller() {
     let (_runtime, _client, mut task, guard) = start();
     let mut watchers: Vec<_> = (0..10).map(|_| Polled::start(guard.lost())).collect();
     let release = Polled::start(guard.release());
