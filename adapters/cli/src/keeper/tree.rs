@@ -201,19 +201,17 @@ pub(super) fn descendants() -> Vec<Pid> {
 
 /// Like [`descendants`], but leaves out the processes in `spared` and their descendants.
 pub(super) fn descendants_without(spared: &[Pid]) -> Vec<Pid> {
-    match children(getpid()) {
-        // an error for a descendant means that it has ended
-        Ok(own) => with_descendants(own, spared, |pid| children(pid).unwrap_or_default()),
-        Err(_) => descendants_by_parent(spared),
+    // only some kernels list children (`CONFIG_PROC_CHILDREN`)
+    if fs::exists("/proc/thread-self/children").unwrap_or(false) {
+        walk(spared, children)
+    } else {
+        descendants_by_parent(spared)
     }
 }
 
-/// Adds the children of each process in `found`, their children, and so on. Drops those in `spared` first.
-fn with_descendants(
-    mut found: Vec<Pid>,
-    spared: &[Pid],
-    children: impl Fn(Pid) -> Vec<Pid>,
-) -> Vec<Pid> {
+/// The children of this process that are not in `spared`, their children, and so on.
+fn walk(spared: &[Pid], children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
+    let mut found = children(getpid());
     found.retain(|pid| !spared.contains(pid));
     let mut next = 0;
     while let Some(&parent) = found.get(next) {
@@ -223,15 +221,17 @@ fn with_descendants(
     found
 }
 
-/// The children of a process. Only some kernels list them (`CONFIG_PROC_CHILDREN`).
-fn children(of: Pid) -> io::Result<Vec<Pid>> {
-    let mut children = Vec::new();
-    for thread in fs::read_dir(format!("/proc/{of}/task"))? {
-        let list = fs::read_to_string(thread?.path().join("children"))?;
-        let numbers = list.split_whitespace().filter_map(|pid| pid.parse().ok());
-        children.extend(numbers.filter_map(Pid::from_raw));
-    }
-    Ok(children)
+/// The children of all threads of a process. The process or one of its threads may end during the call, so errors do not count.
+fn children(of: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{of}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
+    // each number ends with a space
+    let lists: String = lists.collect();
+    let numbers = lists.split_whitespace().filter_map(|pid| pid.parse().ok());
+    numbers.filter_map(Pid::from_raw).collect()
 }
 
 /// Like [`descendants_without`], but reads the parent of every process of the machine.
@@ -245,7 +245,7 @@ fn descendants_by_parent(spared: &[Pid]) -> Vec<Pid> {
         }
     }
     let children = |pid| by_parent.get(&pid).cloned().unwrap_or_default();
-    with_descendants(children(getpid()), spared, children)
+    walk(spared, children)
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.
@@ -285,6 +285,7 @@ mod tests {
 
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
+    use std::thread;
 
     use rustix::process::getpriority_process;
 
@@ -308,6 +309,14 @@ mod tests {
             found.retain(|pid| expected.contains(pid));
             assert_eq!(found, expected);
         }
+        // threads that end meanwhile must not hide the children of other threads
+        thread::scope(|scope| {
+            let busy =
+                scope.spawn(|| (0..2_000).for_each(|_| thread::spawn(|| ()).join().unwrap()));
+            while !busy.is_finished() {
+                assert!(children(getpid()).contains(&expected[0]));
+            }
+        });
         // a low priority would delay their end on a busy machine
         let priority = || getpriority_process(Some(expected[0])).unwrap();
         let before = priority();
