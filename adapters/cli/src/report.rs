@@ -30,7 +30,10 @@ pub(crate) enum RunEvent {
     Lost(LostLine),
     Node(NodeLine),
     Released(ReleasedLine),
-    Unkillable(Unkillable),
+    /// A process of the command can't be killed, because it belongs to another user.
+    Unkillable {
+        pid: i32,
+    },
 }
 
 /// A part of the lock was acquired. A lock without shards has one part.
@@ -125,12 +128,6 @@ pub(crate) struct LeftRunning {
     pub(crate) first_pid: i32,
     /// Whether `quorlock` keeps the lock until they have ended.
     pub(crate) lock_is_kept: bool,
-}
-
-/// A process of the command can't be killed, because it belongs to another user.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct Unkillable {
-    pub(crate) pid: i32,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -338,7 +335,7 @@ impl Report {
     /// Queues a line. With `--quiet`, it drops lines that report neither a problem nor a reason for waiting.
     pub(crate) fn say(&self, line: &RunEvent) {
         let is_said = match line {
-            RunEvent::Failed(_) | RunEvent::Lost(_) | RunEvent::Unkillable(_) => true,
+            RunEvent::Failed(_) | RunEvent::Lost(_) | RunEvent::Unkillable { .. } => true,
             RunEvent::LeftRunning(left) => !self.quiet || left.lock_is_kept,
             RunEvent::Node(node) => !self.quiet || node.state == Readiness::Quarantined,
             RunEvent::Acquired(_) | RunEvent::DoneElsewhere(_) | RunEvent::Released(_) => {
@@ -461,7 +458,7 @@ impl Display for RunEvent {
             Self::Lost(lost) => lost.fmt(f),
             Self::Node(node) => node.fmt(f),
             Self::Released(released) => released.fmt(f),
-            Self::Unkillable(Unkillable { pid }) => write!(
+            Self::Unkillable { pid } => write!(
                 f,
                 "process {pid} belongs to another user and can't be killed: it goes on without the lock"
             ),

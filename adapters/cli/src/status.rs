@@ -105,14 +105,13 @@ pub(crate) fn status(
             let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
             let _ = timeout(left(), probing).await;
         }
-        let (lines, exit) = answer(&nodes, lock, votes_needed);
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
-            (false, _) => exit,
+            (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
             (true, None) => Exit::SUCCESS,
-            (true, Some(_)) => Exit::UNAVAILABLE,
+            (false, _) | (true, Some(_)) => Exit::UNAVAILABLE,
         };
-        Ok((lines, exit))
+        Ok((lines(&nodes, lock, votes_needed), exit))
     })
 }
 
@@ -203,12 +202,11 @@ fn votes(nodes: &[NodeStatus]) -> usize {
     nodes.iter().filter(|node| node.problem.is_none()).count()
 }
 
-fn answer(
+fn lines(
     nodes: &[NodeStatus],
     lock: Option<(KeyLine, LockStatus)>,
     votes_needed: usize,
-) -> (Vec<StatusLine>, Exit) {
-    let votes = votes(nodes);
+) -> Vec<StatusLine> {
     let stored = |name: &str| {
         let (_, status) = lock.as_ref()?;
         let (_, stored) = status.nodes.iter().find(|(node, _)| node == name)?;
@@ -222,17 +220,12 @@ fn answer(
     };
     let mut lines: Vec<_> = nodes.iter().map(node).collect();
     lines.push(StatusLine::Quorum(QuorumLine {
-        votes,
+        votes: votes(nodes),
         votes_needed,
         nodes: nodes.len(),
     }));
     lines.extend(lock.map(|(line, _)| StatusLine::Key(line)));
-    let exit = if votes >= votes_needed {
-        Exit::SUCCESS
-    } else {
-        Exit::UNAVAILABLE
-    };
-    (lines, exit)
+    lines
 }
 
 /// The state of a lock on one node.

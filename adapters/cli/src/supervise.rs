@@ -122,7 +122,7 @@ impl Supervisor {
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
                     Some(FromKeeper::Ready) => self.keeper.tell(&ToKeeper::Go).await,
-                    Some(FromKeeper::Unkillable(left)) => report.say(&RunEvent::Unkillable(left)),
+                    Some(FromKeeper::Unkillable(pid)) => report.say(&RunEvent::Unkillable { pid }),
                     None => {
                         self.keeper.kill_what_it_left(report).await;
                         return Err(Failed::new(Exit::by_signal(Signal::KILL.as_raw()), KEEPER_DIED));

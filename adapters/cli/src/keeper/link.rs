@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Background;
 use crate::deadline::{Deadline, Moment};
-use crate::report::{LeftRunning, Unkillable};
+use crate::report::LeftRunning;
 
 /// A message from `quorlock` to the keeper.
 #[derive(Debug, Deserialize, Serialize)]
@@ -60,7 +60,7 @@ pub(crate) enum FromKeeper {
     /// The starter of the command waits for [`ToKeeper::Go`]. If it has missed a Ctrl-Z, that answer comes only after `fg`.
     Ready,
     /// This process belongs to another user and can't be killed.
-    Unkillable(Unkillable),
+    Unkillable(i32),
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]

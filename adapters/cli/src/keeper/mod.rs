@@ -35,7 +35,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exit::{Exit, Failed};
-use crate::report::{self, Report, RunEvent, Unkillable};
+use crate::report::{self, Report, RunEvent};
 use crate::signals::blocked_during;
 
 pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
@@ -155,7 +155,7 @@ impl Keeper {
             {
                 is_reported = true;
                 let pid = pid.as_raw_pid();
-                report.say(&RunEvent::Unkillable(Unkillable { pid }));
+                report.say(&RunEvent::Unkillable { pid });
             }
             let pause = if is_reported { 100 } else { 1 };
             tokio::time::sleep(Duration::from_millis(pause)).await;

@@ -18,7 +18,7 @@ use super::tree::{CommandState, ProcessTree, descendants, own_group_and_session}
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
-use crate::report::{LeftRunning, Unkillable};
+use crate::report::LeftRunning;
 use crate::signals::{Signals, unblock};
 
 /// Processes that end this soon after the command are not reported.
@@ -173,12 +173,8 @@ impl Supervision {
             if self.quorlock.is_some() {
                 self.follow_orders();
             }
-            for signal in self
-                .witness
-                .as_mut()
-                .map(Witness::answers)
-                .unwrap_or_default()
-            {
+            let missed = self.witness.as_mut().map(Witness::answers);
+            for signal in missed.unwrap_or_default() {
                 let witness = self.witness.as_ref().map(Witness::pid);
                 self.tree.pass_on(signal, witness);
             }
@@ -342,9 +338,7 @@ impl Supervision {
                     && !self.told_unkillable
                 {
                     self.told_unkillable = true;
-                    self.tell(&FromKeeper::Unkillable(Unkillable {
-                        pid: pid.as_raw_pid(),
-                    }));
+                    self.tell(&FromKeeper::Unkillable(pid.as_raw_pid()));
                 }
                 next = now.after(self.pause);
                 self.pause = (self.pause * 5 / 4).min(Duration::from_millis(100));
