@@ -133,7 +133,7 @@ impl Store {
         expiry: Expiry,
         now: ServerTime,
     ) -> Result<(), Failure> {
-        let (keys, replaced) = match self.entries.get(key) {
+        let (keys, replaced) = match self.live(key, now) {
             Some(entry) => (0, entry.value.size()),
             None => (1, 0),
         };
@@ -389,6 +389,17 @@ mod tests {
             Err(Failure::OUT_OF_MEMORY)
         );
         assert_eq!(store.names(0, at(10)).count(), 0);
+    }
+
+    #[test]
+    fn an_expired_value_makes_room_only_once() {
+        let mut store = Store::new(SMALL);
+        let mut insert = |length, now| {
+            let value = Data::String(vec![0; length].into());
+            store.insert(&key("k"), value, Expiry::At(10), now)
+        };
+        assert_eq!(insert(600, at(0)), Ok(()));
+        assert_eq!(insert(1_100, at(11)), Err(Failure::OUT_OF_MEMORY));
     }
 
     #[test]
