@@ -46,8 +46,7 @@ impl Call<'_> {
     }
 
     pub(crate) fn end(&mut self, other: ConnectionId) {
-        if let Some(session) = self.node.sessions.remove(&other) {
-            self.node.channels.forget(&session);
+        if self.node.sessions.remove(&other).is_some() {
             self.node.closed.push_back(other);
         }
     }

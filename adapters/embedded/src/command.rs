@@ -15,11 +15,8 @@ use crate::call::Call;
 use crate::reply::{CommandResult, Failure};
 use crate::script;
 
-pub(crate) use pubsub::left;
-
 struct CommandSpec {
     name: &'static str,
-
     handler: Handler,
 }
 

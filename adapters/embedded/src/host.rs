@@ -5,7 +5,6 @@ use bytes::Bytes;
 use quorlock_core::server::HashSlot;
 
 use crate::cluster::ClusterView;
-use crate::command::left;
 use crate::node::Node;
 use crate::replicas::{Offset, ReplicaProgress};
 use crate::session::{ConnectionId, Scope};
@@ -75,21 +74,15 @@ impl Node {
     ///
     /// There is no `READONLY`, and there are no epochs or elections. `CLUSTER SLOTS` is the only command for administrators.
     pub fn set_cluster(&mut self, view: ClusterView) {
-        let lost: Vec<_> = self
-            .channels
-            .all()
-            .filter(|channel| channel.scope == Scope::Slot)
-            .filter(|channel| !view.is_mine(HashSlot::of(&channel.name)))
-            .cloned()
-            .collect();
-        for channel in lost {
-            for listener in self.channels.listeners(&channel) {
-                if let Some(session) = self.sessions.get_mut(&listener) {
-                    self.channels.leave(session, &channel);
-                    let told = left(session, &channel);
-                    told.encode(&mut session.pushed, session.protocol);
-                    self.told.insert(listener);
-                }
+        for (id, session) in &mut self.sessions {
+            let all = session.slot_channels.iter().cloned();
+            let lost: Vec<_> = all.filter(|it| !view.is_mine(HashSlot::of(it))).collect();
+            for name in lost {
+                session.slot_channels.remove(&name);
+                let left = session.slot_channels.len();
+                let told = Scope::Slot.confirm("unsubscribe", Some(name), left);
+                told.encode(&mut session.pushed, session.protocol);
+                self.told.insert(*id);
             }
         }
         self.store.retain(|key| view.keeps(HashSlot::of(&key.name)));

@@ -43,7 +43,6 @@ impl Node {
         let progress = self.serve(now, &mut session, input, output);
         if session.closing {
             input.clear();
-            self.channels.forget(&session);
             self.closed.push_back(connection);
         } else {
             self.sessions.insert(connection, session);

@@ -38,7 +38,6 @@
 //! * The default [`ServerLimits`] are lower than those of a server.
 
 mod call;
-mod channels;
 mod cluster;
 mod command;
 mod config;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
 
-use crate::channels::Channels;
 use crate::cluster::ClusterView;
 use crate::config::ServerConfig;
 use crate::replicas::{PendingWait, ReplicaProgress};
@@ -38,7 +37,6 @@ use crate::time::ServerTime;
 /// needs both.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
-    pub(crate) channels: Channels,
     pub(crate) closed: VecDeque<ConnectionId>,
     /// `None` if the node belongs to no cluster.
     pub(crate) cluster: Option<ClusterView>,
@@ -81,7 +79,6 @@ impl Node {
     #[must_use]
     pub fn new(config: ServerConfig, now: ServerTime) -> Self {
         Self {
-            channels: Channels::default(),
             closed: VecDeque::new(),
             cluster: None,
             next_id: ConnectionId(1),
@@ -133,9 +130,7 @@ impl Node {
 
     /// Removes a connection that the client has closed. Does nothing if the node does not know it.
     pub fn disconnect(&mut self, connection: ConnectionId) {
-        if let Some(session) = self.sessions.remove(&connection) {
-            self.channels.forget(&session);
-        }
+        self.sessions.remove(&connection);
     }
 
     /// The next connection that the node has closed: after `QUIT`, a protocol error, or `CLIENT KILL` by another client. The

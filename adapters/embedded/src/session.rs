@@ -23,15 +23,8 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// A channel. The channels of hash slots (`SSUBSCRIBE`) are separate from the others, even if they have the same names.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Channel {
-    pub(crate) scope: Scope,
-    pub(crate) name: Bytes,
-}
-
 /// Which nodes of a cluster get a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy)]
 pub(crate) enum Scope {
     /// All nodes (`PUBLISH`).
     Everywhere,
@@ -44,8 +37,10 @@ pub(crate) struct Peer {
     /// The node serves the next command even if its slot is still moving here.
     pub(crate) asking: bool,
     pub(crate) authenticated: bool,
-    /// The subscriptions of the connection.
-    pub(crate) channels: BTreeSet<Channel>,
+    /// The subscriptions of the connection. They do not depend on its database, as in Redis.
+    pub(crate) channels: BTreeSet<Bytes>,
+    /// Its subscriptions to the channels of hash slots. These are other channels, even if they have the same names.
+    pub(crate) slot_channels: BTreeSet<Bytes>,
     /// The node reads no more requests, and closes the connection after the last output.
     pub(crate) closing: bool,
     pub(crate) database: u8,
@@ -68,6 +63,7 @@ impl Peer {
             asking: false,
             authenticated,
             channels: BTreeSet::new(),
+            slot_channels: BTreeSet::new(),
             closing: false,
             database: 0,
             id,
@@ -77,6 +73,13 @@ impl Peer {
             pushed: BytesMut::new(),
             written: Offset::default(),
             waiting: None,
+        }
+    }
+
+    pub(crate) const fn channels_of(&mut self, scope: Scope) -> &mut BTreeSet<Bytes> {
+        match scope {
+            Scope::Everywhere => &mut self.channels,
+            Scope::Slot => &mut self.slot_channels,
         }
     }
 

@@ -8,7 +8,7 @@ use quorlock_resp::Protocol;
 
 use crate::call::Call;
 use crate::reply::{CommandResult, Failure, Response};
-use crate::session::{Channel, Peer, Scope};
+use crate::session::Scope;
 
 /// `SUBSCRIBE channel [channel ..]`: answers with a push for each channel, which contains the number of subscriptions of
 /// this connection.
@@ -51,6 +51,12 @@ impl Scope {
             Self::Slot => format!("s{name}").into(),
         })
     }
+
+    /// The push that confirms a command for one channel. `count` subscriptions of this scope are left.
+    pub(crate) fn confirm(self, command: &str, channel: Option<Bytes>, count: usize) -> Response {
+        let channel = channel.map_or(Response::Null, Response::Bulk);
+        Response::Push(vec![self.named(command), channel, count.into()])
+    }
 }
 
 fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
@@ -59,76 +65,44 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
             "ERR this node has subscriptions in RESP3 only: send HELLO 3 first",
         ));
     }
-    let channels = channels.iter().cloned().map(|name| Channel { scope, name });
-    let known = &call.session.channels;
-    let new: BTreeSet<_> = channels.clone().filter(|it| !known.contains(it)).collect();
-    if known.len() + new.len() > call.node.config.limits.channels {
+    let before = call.session.channels.len() + call.session.slot_channels.len();
+    let known = call.session.channels_of(scope);
+    let new: BTreeSet<_> = channels.iter().filter(|it| !known.contains(*it)).collect();
+    if before + new.len() > call.node.config.limits.channels {
         return Err(Failure::fixed("ERR max number of channels reached"));
     }
-    let (mut answers, confirmation) = (Vec::new(), confirmer(call.session, "subscribe", scope));
-    for channel in channels {
-        call.node.channels.join(call.session, &channel);
-        answers.push(confirmation(call.session, Some(channel.name)));
-    }
-    Ok(Response::Sequence(answers))
+    let answers = channels.iter().map(|name| {
+        // an argument is a slice of a larger buffer, which would stay in memory
+        known.insert(Bytes::copy_from_slice(name));
+        scope.confirm("subscribe", Some(name.clone()), known.len())
+    });
+    Ok(Response::Sequence(answers.collect()))
 }
 
 fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
-    let confirmed = confirmer(call.session, "unsubscribe", scope);
-    let mut left: Vec<Bytes> = channels.to_vec();
-    if channels.is_empty() {
-        let all = call.session.channels.iter();
-        let these = all.filter(|channel| channel.scope == scope);
-        left.extend(these.map(|channel| channel.name.clone()));
-    }
-    let mut answers = Vec::new();
-    for channel in left {
-        let channel = Channel {
-            scope,
-            name: channel,
-        };
-        call.node.channels.leave(call.session, &channel);
-        answers.push(confirmed(call.session, Some(channel.name)));
-    }
-    if answers.is_empty() {
-        answers.push(confirmed(call.session, None));
-    }
-    Ok(Response::Sequence(answers))
+    let known = call.session.channels_of(scope);
+    let names = match channels {
+        [] if known.is_empty() => return Ok(scope.confirm("unsubscribe", None, 0)),
+        [] => known.iter().cloned().collect(),
+        named => named.to_vec(),
+    };
+    let answers = names.into_iter().map(|name| {
+        known.remove(&name);
+        scope.confirm("unsubscribe", Some(name), known.len())
+    });
+    Ok(Response::Sequence(answers.collect()))
 }
 
 fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {
     let [channel_name, text] = [channel, message].map(|word| Response::Bulk(word.clone()));
     let told = Response::Push(vec![scope.named("message"), channel_name, text]);
-    let channel = Channel {
-        scope,
-        name: channel.clone(),
-    };
-    let listeners = call.node.channels.listeners(&channel);
+    let others = call.node.sessions.values_mut().map(Box::as_mut);
+    let sessions = others.chain([&mut *call.session]);
+    let listeners: Vec<_> = sessions
+        .filter_map(|it| it.channels_of(scope).contains(channel).then_some(it.id))
+        .collect();
     for listener in &listeners {
         call.push(*listener, &told);
     }
     listeners.len().into()
-}
-
-/// The push that ends a subscription because the slot has moved to another node.
-pub(crate) fn left(session: &Peer, channel: &Channel) -> Response {
-    confirmer(session, "unsubscribe", Scope::Slot)(session, Some(channel.name.clone()))
-}
-
-/// Returns a function for the push that confirms a change of one channel. Channels of hash slots are counted separately.
-fn confirmer(
-    session: &Peer,
-    command: &'static str,
-    scope: Scope,
-) -> impl Fn(&Peer, Option<Bytes>) -> Response + use<> {
-    // counted only once, because a command may have many channels
-    let all = session.channels.iter();
-    let of_other_scope = all.filter(|channel| channel.scope != scope).count();
-    move |session, channel| {
-        Response::Push(vec![
-            scope.named(command),
-            channel.map_or(Response::Null, Response::Bulk),
-            (session.channels.len() - of_other_scope).into(),
-        ])
-    }
 }
