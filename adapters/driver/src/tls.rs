@@ -65,9 +65,18 @@ pub enum TlsError {
     /// The text has no private key in PEM format.
     #[error("no private key in PEM format: {0}")]
     Key(pem::Error),
+    /// A section of the PEM text does not begin or end on a line of its own. The error of the parser is left out, because it
+    /// may quote a whole private key.
+    #[error(
+        "the BEGIN or END line of a PEM text is broken: does the text still have its line breaks?"
+    )]
+    Lines,
     /// The name is neither a DNS name nor an IP address.
     #[error("`{0}` is neither a DNS name nor an IP address")]
     ServerName(String, InvalidDnsNameError),
+    /// A PEM text was given in place of a path.
+    #[error("give the name of a file, not the PEM text in it")]
+    TextForFile,
     /// The certificate and the key do not belong together, or the certificate is not valid.
     #[error("the certificate can't be used: {0}")]
     Unusable(Error),
@@ -262,7 +271,18 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
+    if path.to_string_lossy().contains("-----BEGIN ") {
+        return Err(TlsError::TextForFile);
+    }
     fs::read(path).map_err(|error| TlsError::File(path.clone(), error))
+}
+
+/// Wraps an error of the PEM parser, unless it quotes the text.
+fn unquoted(error: pem::Error, wrap: fn(pem::Error) -> TlsError) -> TlsError {
+    if let pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } = error {
+        return TlsError::Lines;
+    }
+    wrap(error)
 }
 
 fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
@@ -275,13 +295,13 @@ fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
 
 /// Reads a certificate and its key, and checks that they belong together.
 fn certified(certificate: &[u8], key: &[u8]) -> Result<CertifiedKey, TlsError> {
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|it| unquoted(it, TlsError::Key))?;
     CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(TlsError::Unusable)
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(TlsError::Certificate)?;
+    let found = found.map_err(|it| unquoted(it, TlsError::Certificate))?;
     if found.is_empty() {
         return Err(TlsError::Certificate(pem::Error::NoItemsFound));
     }
@@ -438,6 +458,26 @@ mod tests {
         };
         let buffer = BufWriter::new(Plain(Box::new(socket)));
         (Encrypted::new(buffer), sent)
+    }
+
+    /// Stores for secrets often replace the line breaks of a key.
+    #[test]
+    fn errors_do_not_show_a_key_on_one_line() {
+        let as_numbers = format!("{:?}", b"secret").replace(['[', ']'], "");
+        for (line_break, end) in [(r"\n", r"\n"), (" ", "")] {
+            let lines = [
+                "-----BEGIN PRIVATE KEY-----",
+                "secret",
+                "-----END PRIVATE KEY-----",
+            ];
+            let key = format!("{}{end}\n", lines.join(line_break));
+            let key = key.as_bytes();
+            for result in [Tls::new().identity(b"", key), Tls::new().ca(key)] {
+                let shown = result.map_or_else(|it| format!("{it} {it:?}"), |_| String::new());
+                assert!(shown.contains("line breaks"), "{shown}");
+                assert!(!shown.contains(&as_numbers) && !shown.contains("secret"));
+            }
+        }
     }
 
     #[test]
