@@ -355,10 +355,9 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
     if path.contains(",/") || path.contains(" /") {
         return Err(UrlFault::List);
     }
-    if ["&db=", "&pass=", "&user="]
-        .iter()
-        .any(|it| path.contains(it))
-    {
+    let names = ["db=", "pass=", "password=", "user="];
+    let is_parameter = |part: &str| names.iter().any(|name| part.starts_with(name));
+    if path.split(['&', ';']).skip(1).any(is_parameter) {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
@@ -385,6 +384,11 @@ fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), UrlFau
     let parameters = query.split('&').filter(|text| !text.is_empty());
     parameters.map(|text| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        // errors show an unknown name, and a password without `pass=` would be one
+        let in_word = |it: u8| it.is_ascii_alphanumeric() || b"-._".contains(&it);
+        let has_value = !value.trim_end_matches('=').is_empty();
+        let is_name = PARAMETERS.contains(&name) || has_value && name.bytes().all(in_word);
+        let name = if is_name { name } else { "***" };
         Ok((name, decoded(value, "query")?))
     })
 }
@@ -461,7 +465,7 @@ fn redacted(url: &str) -> String {
     let has_scheme = rest.len() < url.len();
     let (credentials, rest) = match rest.rsplit_once('@') {
         // the path of a socket comes first, and may have an `@`
-        _ if scheme == "unix" && rest.starts_with('/') => ("", rest),
+        _ if scheme == "unix" && rest.starts_with('/') && !is_list(url) => ("", rest),
         Some((before, _)) if before.contains(['?', '&']) && before.contains('=') => ("***", ""),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
@@ -478,7 +482,7 @@ fn redacted(url: &str) -> String {
     };
     if let Some(host) = host_before_secret(address) {
         shown = format!("{shown}{host}:***");
-    } else if rest.contains(['&', '=']) {
+    } else if rest.contains(['&', '=']) || address.contains("%40") {
         shown.push_str("***");
     } else {
         shown = format!("{shown}{address}{path}");

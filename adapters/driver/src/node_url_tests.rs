@@ -213,6 +213,26 @@ fn bad_urls_are_named_and_passwords_are_not() {
         ("redis://:secret", "from 1 to 65535"),
         ("redis://user:secret", "from 1 to 65535"),
     ];
+    assert_refused(&table);
+}
+
+#[test]
+fn mistyped_separators_do_not_show_the_password() {
+    assert_refused(&[
+        ("unix:///a.sock,redis://:secret@b", "several nodes"),
+        ("unix:///a.sock&password=secret", "write `?` before"),
+        ("unix:///a.sock;pass=secret", "write `?` before"),
+        ("redis://h?secret", "unknown parameter"),
+        ("redis://h?secret==", "unknown parameter"),
+        ("redis://h?resp3=secret", "unknown parameter `resp3`"),
+        ("redis+sentinel://a/b?sentinel_password:secret==", "unknown"),
+        ("redis://secret%40h:1", "a name or an IP address"),
+    ]);
+    "unix:///run/bypass=1/a.sock".parse::<NodeUrl>().unwrap();
+}
+
+/// Each URL has an error with these words, and without the word `secret`.
+fn assert_refused(table: &[(&str, &str)]) {
     for (text, expected) in table {
         let error = text.parse::<NodeUrl>().unwrap_err();
         let shown = error.to_string();
