@@ -27,7 +27,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
 
-const STRAY_URL: &str = "KEY must not be the URL of a node: give --node once for each URL";
+const STRAY_URL: &str = "the URL of a node is in the wrong place, such as that of KEY or CMD: after the subcommand, give \
+                         --node once for each URL, or --shard once for each group";
+const STRAY_PEM: &str =
+    "a text in PEM format is in the wrong place: options take the name of a file";
 
 /// Run programs under a lock that a quorum of Redis servers grants.
 #[derive(Debug, Parser)]
@@ -70,11 +73,11 @@ impl Cli {
         let without_key = command.clone().mut_subcommand("run", without_key);
         let parsed = without_key.try_get_matches_from(&line);
         let parsed = parsed.or_else(|_| command.try_get_matches_from_mut(&line));
-        let parsed = parsed.map_err(|error| match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(word)) if is_node_url(word.as_bytes()) => {
-                command.error(ErrorKind::UnknownArgument, STRAY_URL)
-            }
-            _ => error,
+        let parsed = parsed.map_err(|error| {
+            let mut quoted = error.context().map(|(_, word)| word.to_string());
+            let stray = quoted.find_map(|word| stray(word.as_bytes()));
+            drop(quoted);
+            stray.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
         });
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
@@ -83,15 +86,19 @@ impl Cli {
 
     /// Checks KEY and CMD, and applies the options that stand for other ones.
     fn normalize(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
-        let key = match &self.command {
+        let error = match &self.command {
             Action::Arm(_) => None,
-            Action::List(list) => Some(list.pattern.as_bytes()),
-            Action::Run(run) => run.key.as_deref(),
-            Action::Status(status) => status.key.as_deref(),
-            Action::Unlock(lock) | Action::Watch(lock) => Some(&*lock.key),
+            Action::List(list) => stray(list.pattern.as_bytes()),
+            Action::Run(run) => {
+                let keys = run.key.iter().chain(&run.keys).map(|key| &**key);
+                let program = run.command.first().map(|it| it.as_bytes());
+                keys.chain(program).find_map(stray)
+            }
+            Action::Status(status) => status.key.as_deref().and_then(stray),
+            Action::Unlock(lock) | Action::Watch(lock) => stray(&lock.key),
         };
-        if key.is_some_and(is_node_url) {
-            return Err(command.error(ErrorKind::UnknownArgument, STRAY_URL));
+        if let Some(error) = error {
+            return Err(command.error(ErrorKind::UnknownArgument, error));
         }
         if let Action::Run(run) = &mut self.command {
             if (!run.keys.is_empty() || run.ticket.is_some()) && run.key.is_some() {
@@ -105,19 +112,56 @@ impl Cli {
             if run.once {
                 run.wait = Some(Duration::ZERO);
             }
-            if run.command.is_empty() {
+            let Some(program) = run.command.first().map(|it| it.to_string_lossy()) else {
                 let error = "CMD is missing: quorlock run KEY CMD [ARGUMENT]..";
                 return Err(command.error(ErrorKind::MissingRequiredArgument, error));
+            };
+            if program.starts_with('-') {
+                // leaves out the value, which may be a password
+                let length = if program.starts_with("--") {
+                    usize::MAX
+                } else {
+                    2
+                };
+                let name = program.chars().take_while(|it| !"= ".contains(*it));
+                let option: String = name.take(length).collect();
+                let error = format!("`{option}` is neither an option of quorlock nor a CMD");
+                return Err(command.error(ErrorKind::UnknownArgument, error));
             }
         }
         Ok(self)
     }
 }
 
-/// Whether a word is the URL of a node. After `--node URL URL`, the second URL would be taken for KEY, and logs would show its
-/// password.
-fn is_node_url(word: &[u8]) -> bool {
-    str::from_utf8(word).is_ok_and(|it| it.contains("://") && it.parse::<NodeUrl>().is_ok())
+/// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
+/// KEY or CMD, and logs would show its password.
+fn stray(word: &[u8]) -> Option<&'static str> {
+    const SCHEMES: [&str; 6] = [
+        "redis://",
+        "rediss://",
+        "sentinel://",
+        "unix://",
+        "valkey://",
+        "valkeys://",
+    ];
+    let word = String::from_utf8_lossy(word).to_lowercase();
+    let has = |part: &str| word.contains(part);
+    // many keys are valid host names or paths
+    let is_no_key =
+        has("://") || word.starts_with(':') && has("@") || word.starts_with('/') && has("pass=");
+    // a list or a mistyped URL is not valid, but still has the password
+    let has_password = |after_scheme: &str| {
+        let login_and_host = after_scheme.split('/').next().unwrap_or_default();
+        login_and_host.starts_with(':')
+            || login_and_host.contains('@')
+            || has("password=")
+            || has("pass=")
+    };
+    let mut after_schemes = SCHEMES.iter().flat_map(|scheme| word.split(scheme).skip(1));
+    if is_no_key && word.parse::<NodeUrl>().is_ok() || after_schemes.any(has_password) {
+        return Some(STRAY_URL);
+    }
+    has("-----begin ").then_some(STRAY_PEM)
 }
 
 /// The form of `run` with `--key` or `--ticket`. Its first word that is no option starts CMD, and all later options belong to CMD.
@@ -259,7 +303,7 @@ pub(crate) struct NodeArgs {
     pub(crate) shard_by: Placement,
 
     /// A file with the password for all nodes. quorlock reads it again for each connection.
-    #[arg(long, env = "QUORLOCK_PASSWORD_FILE")]
+    #[arg(long, env = "QUORLOCK_PASSWORD_FILE", hide_env_values = true)]
     pub(crate) password_file: Option<PathBuf>,
 
     /// The user that has this password [default: the default user of the servers].
@@ -276,7 +320,12 @@ pub(crate) struct NodeArgs {
     pub(crate) cert_file: Option<PathBuf>,
 
     /// A PEM file with the private key of the client certificate.
-    #[arg(long, env = "QUORLOCK_KEY_FILE", requires = "cert_file")]
+    #[arg(
+        long,
+        env = "QUORLOCK_KEY_FILE",
+        hide_env_values = true,
+        requires = "cert_file"
+    )]
     pub(crate) key_file: Option<PathBuf>,
 
     /// The name in the certificates of the servers, if it is not the host of the URL.

@@ -200,7 +200,16 @@ impl PasswordFile {
 
     fn read_file(&self) -> io::Result<Credentials> {
         let text = fs::read_to_string(&self.path);
-        let name = |error| io::Error::other(format!("{}: {error}", self.path.display()));
+        let name = |error| {
+            io::Error::other(if self.path.is_absolute() || self.path.exists() {
+                format!("{}: {error}", self.path.display())
+            } else {
+                // the user may have given the password itself
+                format!(
+                    "the file of --password-file can't be read: {error}; give the name of a file, not the password"
+                )
+            })
+        };
         Ok(Credentials {
             username: self.user.clone(),
             password: text
@@ -231,8 +240,8 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
         return Ok(tls.clone());
     }
     let failed = |files: &dyn Display, error| {
-        if let TlsError::File(..) = error {
-            // this error names its file
+        if let TlsError::File(..) | TlsError::TextForFile = error {
+            // the first error names its file, and the second one must not
             Failed::usage(error)
         } else {
             Failed::usage(format!("{files}: {error}"))
@@ -366,7 +375,7 @@ fn is_cut(urls: &[String]) -> bool {
     };
     // these parameters are `pass` and `sentinel_password`
     let ends_with_password = |url: &str| {
-        let query = url.rsplit_once('?').map(|(_, query)| query);
+        let query = url.split_once('?').map(|(_, query)| query);
         query.is_some_and(|query| query.contains("pass"))
     };
     let may_go_on = |(place, url): (usize, &String)| {
@@ -410,6 +419,7 @@ mod tests {
         assert!(cut("redis://user:12,ab,c:d@a"));
         assert!(cut("unix:///a?pass=pass,word") && cut("/a?pass=pass,word&db=1 redis://b"));
         assert!(cut("redis+sentinel://a/b?sentinel_password=pass,word"));
+        assert!(cut("unix:///a?pass=se?cr,et"));
         assert!(!cut("unix:///a?pass=word,redis://b,c unix:///d?db=1,e"));
         assert!("eu=redis://:pa/ss,word@a".parse::<NodeGroup>().is_err());
     }

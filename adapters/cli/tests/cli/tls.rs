@@ -250,3 +250,57 @@ fn each_url_needs_its_option() {
     ];
     assert_eq!(outcome(run_on(&[], &other)).code(), 0);
 }
+
+#[test]
+fn a_password_in_the_wrong_place_is_not_shown() {
+    const URL: &str = "redis://:s3cret@127.0.0.1:1";
+    // `_` stands for a space inside a word
+    for (line, advice) in [
+        ("run -n key --node URL URL -- true", "once for each"),
+        ("run -n --node URL --key a URL true", "once for each"),
+        ("run -n --node URL --key URL true", "once for each"),
+        ("run -n --shard a=URL b=URL true", "once for each"),
+        ("run -n --node_URL key true", "once for each"),
+        ("run -n --node URL key --nodes=URL true", "once for each"),
+        (
+            "run -n --node URL key --password=s3cret true",
+            "`--password`",
+        ),
+        ("run -n --node URL key -ps3cret true", "`-p`"),
+        ("run -n --node URL :s3cret@host key true", "once for each"),
+        ("status --node URL URL,URL", "once for each"),
+        ("status --node URL /run/socket?pass=s3cret", "once for each"),
+        ("status --node URL --cluster=URL", "once for each"),
+        ("status --node URL --wait URL", "once for each"),
+        ("arm --node URL, URL, URL", "once for each"),
+        ("URL status", "once for each"),
+        ("status --node URL --password-file s3cret", "name of a file"),
+        ("status --key-file -----BEGIN_s3cret", "name of a file"),
+        (
+            "status --node rediss://a --cert-file /dev/null --key-file=-----BEGIN_s3cret",
+            "name of a file",
+        ),
+    ] {
+        let word = |it: &str| it.replace("URL", URL).replace('_', " ");
+        let words: Vec<_> = line.split(' ').map(word).collect();
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        let ran = outcome(quorlock_on(words[0], &[], &words[1..]));
+        assert_eq!(ran.code(), 64, "{line}: {}", ran.stderr);
+        assert!(ran.stderr.contains(advice), "{line}: {}", ran.stderr);
+        assert!(!ran.stderr.contains("s3cret"), "{line}: {}", ran.stderr);
+    }
+    let mut help = quorlock_on("status", &[], &["--help-all"]);
+    help.env("QUORLOCK_PASSWORD_FILE", "s3cret");
+    help.env("QUORLOCK_KEY_FILE", "s3cret");
+    let help = outcome(help).stdout;
+    assert!(help.contains("QUORLOCK_KEY_FILE") && !help.contains("s3cret"));
+    for key in [
+        "copy:redis://cache/1",
+        "mail:redis://cache/1:bob@example.com",
+        "/render?scene=1&pass=2",
+        "https://example.com/report?pass=2",
+    ] {
+        let ran = outcome(run_on(&[], &["--embedded=1", key, "true", URL]));
+        assert_eq!(ran.code(), 0, "{key}: {}", ran.stderr);
+    }
+}
