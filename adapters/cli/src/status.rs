@@ -116,14 +116,15 @@ pub(crate) fn status(
 }
 
 /// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
-/// Nor does it vote if this user can't read its clock or its token counters.
+/// Nor does it vote if it has no Lua, or if this user can't read its clock or its token counters.
 async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fencing: Fencing) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
-    const CODES: [&str; 5] = [
+    const CODES: [&str; 6] = [
         "CLUSTERDOWN The cluster is down",
+        "ERR Could not find scripting engine",
         "MISCONF",
         "NOREPLICAS",
         "OOM",

@@ -167,6 +167,11 @@ impl fmt::Display for Problem {
                  cluster-announce-hostname on the servers",
             ),
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
+            // Valkey can limit a user to some databases
+            Self::NeedsScripts(words) if words.contains("access database") => write!(
+                f,
+                "this user may not use the database ({words}): name another database in the URL"
+            ),
             Self::NeedsScripts(words) => {
                 write!(
                     f,

@@ -163,6 +163,10 @@ fn a_user_may_be_limited_to_its_database() {
     let url = format!("redis://locks:word@{}/3", server.address());
     let client = builder().nodes([url]).unwrap().build().unwrap();
     drop(block_on(client.lock("key").acquire_within(PATIENCE)).unwrap());
+    let without = format!("redis://locks:word@{}", server.address());
+    let client = builder().nodes([without]).unwrap().build().unwrap();
+    let error = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap_err();
+    assert!(error.to_string().contains("another database"), "{error}");
 }
 
 /// A server repeats the arguments of a command that it does not know.

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::servers::{Fleet, Options, Server};
+use quorlock_tests::servers::{Fleet, Make, Options, Server};
 use quorlock_tests::{ports, turn};
 use serde_json::Value;
 
@@ -237,6 +237,21 @@ fn a_node_that_refuses_all_writes_does_not_vote() {
         assert!(told.stdout.contains(words), "{}", told.stdout);
     }
     assert_eq!(keys(&fleet[2]), [""; 0]);
+}
+
+#[test]
+fn a_valkey_without_lua_does_not_vote() {
+    let program = match Make::Valkey9.program() {
+        Ok(program) => program,
+        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
+    };
+    let _turn = turn::take();
+    let options = Options::new().with_line("enable-module-command yes");
+    let server = Server::start(&options.with_binary(program));
+    Connection::to(&server).order(&["MODULE", "UNLOAD", "lua"]);
+    let told = status(&[server.url()], &[]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("scripting engine"), "{}", told.stdout);
 }
 
 /// The server has just started, so it is in quarantine.
