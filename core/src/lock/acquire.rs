@@ -1,4 +1,5 @@
-//! How a lock is acquired: rounds of votes. The pauses between them are in [`wait`](super::wait).
+//! How a lock is acquired: rounds of votes. The pauses between them are in [`wait`](super::wait), and the reasons of a failure
+//! in [`failure`](super::failure).
 //!
 //! # Without a script
 //!
@@ -30,9 +31,9 @@ use super::history::History;
 use super::lease::Lease;
 use super::refusals::{LastRefusal, Refusals};
 use super::release::PendingRelease;
-use super::round::{Contest, Round, RoundAnswer, Vote, quorum_free_at};
+use super::round::{Contest, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
-use crate::event::{AcquireFailed, AcquireFailure, Acquired, Event, LockId};
+use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
@@ -54,13 +55,10 @@ const SLOW_NODE: Duration = Duration::from_millis(400);
 /// other clients have about the same deadline.
 const FAIR_ROUNDS: u32 = 16;
 
-/// If a node has lacked replicas within this time, the key of another owner there is probably a grant that does not count either.
-const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
-
 /// A lock that a caller has asked for, until it is granted or fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Acquisition {
-    id: Id,
+    pub(super) id: Id,
     pub(crate) request: AcquireRequest,
     requested: Instant,
     /// Its rank among the sleepers: when it last lost a round, or else when it was requested.
@@ -1018,15 +1016,6 @@ impl Acquisition {
         }
     }
 
-    /// Fails between two rounds, for the given reason or for that of the last round.
-    fn fail_between_rounds(&mut self, cx: &mut Context, reason: Option<AcquireFailure>) -> Next {
-        let Some(last) = self.history().last_round else {
-            return Next::FailQueued(reason);
-        };
-        let reason = reason.unwrap_or_else(|| self.failure(cx, &last));
-        self.fail(cx, &last, reason)
-    }
-
     /// Fails an acquisition because the client is closed.
     pub(crate) fn close(&mut self, cx: &mut Context) -> Next {
         let reason = AcquireFailure::Closed;
@@ -1038,114 +1027,6 @@ impl Acquisition {
             State::BackingOff(_) => self.fail_between_rounds(cx, Some(reason)),
             State::Queued(_) => Next::FailQueued(Some(reason)),
         }
-    }
-
-    pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
-        let (reason, problems) = if let AcquireFailure::Contended { .. } = reason
-            && let Some(problems) = self.outage(cx, round)
-        {
-            (AcquireFailure::Unreachable, problems)
-        } else {
-            (reason, self.problems(cx, round))
-        };
-        cx.emit(Event::AcquireFailed(AcquireFailed {
-            lock: LockId(self.id),
-            user_data: self.request.user_data,
-            reason,
-            problems,
-        }));
-        Next::Failed
-    }
-
-    /// A round may look contended although an outage made it fail. Then this returns the problems of the nodes.
-    fn outage(&self, cx: &Context, round: &Round) -> Option<Vec<(NodeId, Problem)>> {
-        let unreplicated = self.history().unreplicated.iter();
-        let recent = unreplicated.filter(|it| cx.now < it.at + REPLICA_OUTAGE);
-        let problems: Vec<_> = recent.map(|it| (it.node, it.problem.clone())).collect();
-        let without_replicas = problems.iter().map(|(node, _)| *node).collect();
-        if !round.group.suffices_without(without_replicas) {
-            return Some(problems);
-        }
-        // the nodes that have not refused may still have the detached lock, and they are a quorum
-        let may_adopt =
-            self.request.adopts.is_some() && round.group.suffices_without(round.refused);
-        may_adopt.then(|| self.problems(cx, round))
-    }
-
-    /// Why a round has not won.
-    pub(super) fn failure(&self, cx: &Context, round: &Round) -> AcquireFailure {
-        let free_in = self.history().former_owner.delay(cx.now, round);
-        if free_in.is_some() {
-            return AcquireFailure::Contended { free_in };
-        }
-        let rejects = |node: &NodeId| {
-            let problem = self.problem_in(cx, round, *node);
-            problem.is_some_and(|problem| problem.is_permanent())
-        };
-        let rejected = round.failed.iter().filter(rejects).collect();
-        let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|refusal| round.refused.contains(refusal.node));
-        let ends = refusals.filter_map(|refusal| refusal.problem.refuses_until(refusal.at));
-        let mut leases: Vec<Instant> = ends.collect();
-        let group = round.group;
-        let open = group.voters.difference(round.refused.union(round.failed));
-        let free_at = quorum_free_at(open.len(), group.needed, &mut leases);
-        round.failure(rejected, free_at.map(|at| at.duration_since(cx.now)))
-    }
-
-    /// Why a node has not granted the lock in a round.
-    fn problem_in(&self, cx: &Context, round: &Round, node: NodeId) -> Option<Problem> {
-        let refusal = self.history().refusals.of(node);
-        if let Some(refusal) = refusal.filter(|refusal| refusal.at >= round.started) {
-            return Some(refusal.problem.clone());
-        }
-        // a node that has no problem and was not asked has nothing to report
-        let silent = round.asked.contains(node).then_some(Problem::Silent);
-        let problem = cx.nodes.problem(node, cx.now);
-        problem.or(silent)
-    }
-
-    /// The nodes that have not granted the lock in a round, with their reasons.
-    fn problems(&self, cx: &Context, round: &Round) -> Vec<(NodeId, Problem)> {
-        if self.history().former_owner.delay(cx.now, round).is_some() {
-            let deleted = |node| (node, Problem::KeyDeleted);
-            return round.granted.iter().map(deleted).collect();
-        }
-        let without = round.refused.union(round.failed).iter();
-        let problem = |node| {
-            // The node may vote again by now. An error of its server explains more than the outage that has followed.
-            let history = self.history();
-            let error = history
-                .refusals
-                .of(node)
-                .filter(|it| matches!(it.problem, Problem::Server(_)));
-            let earlier = || Some(error.or_else(|| history.outages.of(node))?.problem.clone());
-            let problem = self.problem_in(cx, round, node).or_else(earlier);
-            Some((node, problem?))
-        };
-        without.filter_map(problem).collect()
-    }
-
-    /// Why this lock can't get the key. That also holds up the locks behind it.
-    pub(crate) fn obstacles(
-        &self,
-        cx: &Context,
-    ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {
-        let round = match &self.state {
-            State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
-            State::BackingOff(_) | State::Queued(_) => self.history().last_round,
-        };
-        if let Some(round) = round {
-            return (Some(self.failure(cx, &round)), self.problems(cx, &round));
-        }
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let unusable = group.voters.difference(cx.nodes.granting);
-        if !group.suffices_without(unusable) {
-            let problems = cx.nodes.problems(unusable, cx.now).collect();
-            return (Some(AcquireFailure::Unreachable), problems);
-        }
-        let busy = group.voters.intersection(cx.busy).iter();
-        (None, busy.map(|node| (node, Problem::Overloaded)).collect())
     }
 
     /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If the lock waits

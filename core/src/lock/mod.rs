@@ -12,6 +12,7 @@ mod backlog;
 pub(crate) mod contention;
 pub(crate) mod context;
 mod deleted_key;
+mod failure;
 pub(crate) mod fairness;
 mod history;
 pub(crate) mod lease;
