@@ -147,11 +147,12 @@ fn the_list_asks_once_for_holders_that_are_gone() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let mut connection = Connection::to(&fleet[0]);
-    for number in 10..30 {
-        let owner = format!("{}-{}", number.to_string().repeat(16), "0".repeat(16));
+    // more locks than `list` reads at a time
+    for number in 1_000..2_100 {
+        let owner = format!("{}-{}", number.to_string().repeat(8), "0".repeat(16));
         connection.call(&["SET", &format!("key-{number}"), &owner, "PX", "600000"]);
     }
-    assert_eq!(list(&fleet, &[]).stdout.lines().count(), 20);
+    assert_eq!(list(&fleet, &[]).stdout.lines().count(), 1_100);
     let statistics = connection.call(&["INFO", "commandstats"]);
     let statistics = String::from_utf8_lossy(statistics.bytes());
     assert!(
