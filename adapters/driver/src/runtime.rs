@@ -10,9 +10,12 @@ use core::pin::{Pin, pin};
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
+use std::net::ToSocketAddrs;
 use std::path::Path;
+use std::thread;
 use std::time::Instant;
 
+use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 
 /// The client's task, for [`Runtime::spawn`].
@@ -22,7 +25,18 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[async_trait::async_trait]
 pub trait Runtime: Debug + Send + Sync + 'static {
     /// Looks up the addresses of a host, the preferred ones first. `host` may also be an IP address.
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
+    ///
+    /// The default asks the system on a new thread. It uses no pool of the runtime: tokio's panics if no thread can be started.
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = host.parse() {
+            return Ok(vec![SocketAddr::new(address, port)]);
+        }
+        let (name, (sender, found)) = ((host.to_owned(), port), oneshot::channel());
+        let thread = thread::Builder::new().name("quorlock-lookup".to_owned());
+        let started = thread.spawn(move || sender.send(name.to_socket_addrs()));
+        started.map_err(|it| io::Error::other(format!("no thread to look up the name: {it}")))?;
+        Ok(found.await.map_err(io::Error::other)??.collect())
+    }
 
     /// Connects to a TCP port and sets `TCP_NODELAY`: a lock command is one small write that waits for its answer.
     ///

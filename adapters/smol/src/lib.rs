@@ -13,7 +13,7 @@ use std::time::Instant;
 pub use quorlock_driver::*;
 use smol::channel::{self, Sender};
 use smol::io::{AsyncRead, AsyncWrite};
-use smol::net::{self, TcpStream};
+use smol::net::TcpStream;
 use smol::{Executor, Timer as Sleep};
 
 /// A builder for a client with its own thread. So it renews leases and notices losses even if your tasks block their
@@ -62,10 +62,6 @@ impl SmolRuntime {
 
 #[async_trait::async_trait]
 impl Runtime for SmolRuntime {
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        net::resolve((host, port)).await
-    }
-
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;

@@ -10,7 +10,7 @@ use std::{io, panic::catch_unwind, thread, time::Instant};
 
 pub use quorlock_driver::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 use tokio::task::{coop::unconstrained, yield_now};
@@ -72,10 +72,6 @@ impl TokioRuntime {
 
 #[async_trait::async_trait]
 impl Runtime for TokioRuntime {
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        Ok(lookup_host((host, port)).await?.collect())
-    }
-
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;

@@ -115,6 +115,17 @@ fn too_few_file_descriptors_are_an_error_and_no_panic() {
     }
 }
 
+/// No thread can have a stack of this size. A limit on processes has the same effect, but not for root.
+#[test]
+fn no_thread_for_the_lookup_of_a_name_is_an_error_and_no_panic() {
+    let mut command = quorlock();
+    command.args(["arm", "--node", "localhost:1"]);
+    command.env("RUST_MIN_STACK", (1_u64 << 60).to_string());
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 69, "{}", outcome.stderr);
+    assert!(outcome.stdout.contains("no thread"), "{}", outcome.stdout);
+}
+
 #[test]
 fn help_and_version_are_no_error() {
     let _turn = turn::take();
