@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
+use nix::sys::signal::{SIGXFSZ, SigSet};
 use tracing_subscriber::EnvFilter;
 
 use crate::exit::Failed;
@@ -76,6 +77,8 @@ impl Write for Console {
 }
 
 fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
+    // A write beyond `ulimit -f` raises this signal. It would look like one from outside, and be passed on to the command.
+    let _ = SigSet::from(SIGXFSZ).thread_block();
     for message in queue {
         match message {
             // if stderr is closed, there is no other place for the error

@@ -127,6 +127,17 @@ fn no_thread_for_the_lookup_of_a_name_is_an_error_and_no_panic() {
 }
 
 #[test]
+fn a_log_that_may_not_grow_does_not_end_the_command() {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    let log = marks.path("log");
+    let script = format!("ulimit -f 0; exec \"$@\" 2>'{}'", log.display());
+    let quorlock = run_on(&[], &["--embedded", "1", "key", "sleep", "0.3"]);
+    let outcome = outcome(through(&["sh", "-c", &script, "sh"], &quorlock));
+    assert_eq!(outcome.code(), 0);
+}
+
+#[test]
 fn help_and_version_are_no_error() {
     let _turn = turn::take();
     for arguments in [&["--help"][..], &["--version"], &["run", "--help"]] {
