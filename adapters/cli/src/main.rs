@@ -35,6 +35,7 @@ mod status;
 mod supervise;
 mod watch;
 
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use crate::args::{Action, Cli, LockArgs, StatusArgs};
@@ -57,11 +58,18 @@ fn main() -> ExitCode {
             }
             Action::Watch(args) => watch::watch(&args),
         },
+        Err(help) if help.exit_code() == 0 => {
+            // a pager may have closed its input
+            let _ = help.print();
+            Exit::SUCCESS
+        }
         Err(error) => {
+            // the error quotes an argument, such as a ticket from a queue
+            let text = error.to_string();
+            let lines: Vec<_> = text.split('\n').map(report::printable).collect();
             // if this fails, there is no other place for the error
-            let _ = error.print();
-            let is_help = error.exit_code() == 0;
-            if is_help { Exit::SUCCESS } else { Exit::USAGE }
+            let _ = io::stderr().write_all(lines.join("\n").as_bytes());
+            Exit::USAGE
         }
     };
     exit.end()

@@ -138,6 +138,17 @@ fn a_log_that_may_not_grow_does_not_end_the_command() {
 }
 
 #[test]
+fn a_bad_argument_can_not_control_the_terminal() {
+    let mut command = run_on(&[], &["--ticket", "\x1b]0;title\x07", "true"]);
+    // as in a terminal
+    command.env("CLICOLOR_FORCE", "1");
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("--ticket"), "{}", outcome.stderr);
+    assert!(!outcome.stderr.contains("\x1b]"), "{:?}", outcome.stderr);
+}
+
+#[test]
 fn help_and_version_are_no_error() {
     let _turn = turn::take();
     for arguments in [&["--help"][..], &["--version"], &["run", "--help"]] {
