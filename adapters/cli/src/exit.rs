@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 
+use rustix::io::Errno;
 use rustix::process::Signal;
 use serde::Serialize;
 use signal_hook::low_level::emulate_default_handler;
@@ -67,10 +68,14 @@ impl Exit {
         }
     }
 
-    /// The status for a command that could not be started: 127 if it does not exist, otherwise 126.
+    /// The status for a command that could not be started: 127 if it does not exist, 71 if the system lacks processes, memory
+    /// or file descriptors, otherwise 126.
     pub(crate) fn of_exec_error(error: &io::Error) -> Self {
+        const SHORTAGES: [Errno; 4] = [Errno::AGAIN, Errno::MFILE, Errno::NFILE, Errno::NOMEM];
         if error.kind() == ErrorKind::NotFound {
             Self::new(127)
+        } else if Errno::from_io_error(error).is_some_and(|it| SHORTAGES.contains(&it)) {
+            Self::SYSTEM
         } else {
             Self::new(126)
         }
@@ -136,5 +141,6 @@ mod tests {
         let denied = io::Error::from(ErrorKind::PermissionDenied);
         assert_eq!(Exit::of_exec_error(&missing), Exit::new(127));
         assert_eq!(Exit::of_exec_error(&denied), Exit::new(126));
+        assert_eq!(Exit::of_exec_error(&Errno::AGAIN.into()), Exit::SYSTEM);
     }
 }
