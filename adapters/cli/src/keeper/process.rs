@@ -418,6 +418,7 @@ impl Supervision {
         } else if !was_sent_to_all {
             self.tree.pass_on(signal, None);
         }
+        self.tree.continue_after(signal);
     }
 
     /// All processes of the command.

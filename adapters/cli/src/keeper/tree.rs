@@ -95,6 +95,14 @@ impl ProcessTree {
         }
     }
 
+    /// Lets stopped steps act on a signal that may end them, as `timeout` does. Otherwise they would keep the lock. In a terminal,
+    /// the shell does this.
+    pub(super) fn continue_after(&self, signal: Signal) {
+        if is_for_all_steps(signal) && self.terminal_job.is_none() {
+            self.signal_group(Signal::CONT, None);
+        }
+    }
+
     /// Passes a signal on to the processes that have left the terminal's job. The terminal does not reach them.
     pub(super) fn signal_outside_job(&self, signal: Signal) {
         for pid in self.outside_job() {

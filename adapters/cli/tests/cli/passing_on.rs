@@ -19,6 +19,7 @@ use super::support::{
     Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, through,
     wait_until,
 };
+use super::terminal::state;
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
 const TRAPS: &str = r"
@@ -56,6 +57,28 @@ fn signals_reach_the_command() {
             "{}",
             outcome.stderr
         );
+        assert_empty(&fleet);
+    }
+}
+
+#[test]
+fn a_stopped_command_is_continued_to_get_sigterm() {
+    const STOPS: &str = "echo $$ > part; mv part ready; kill -STOP $$";
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    // the command itself stops, or one of its steps
+    for stops in [STOPS.to_owned(), format!("sh -c '{STOPS}'; true")] {
+        let marks = Marks::new();
+        let running = run_script(
+            &fleet,
+            &marks,
+            &[],
+            &format!("trap 'exit 12' TERM; {stops}"),
+        );
+        let stopped = marks.pid("ready");
+        wait_until("the stop", || (state(stopped) == 'T').then_some(()));
+        running.signal(Signal::TERM);
+        assert_eq!(running.finish().code(), 12);
         assert_empty(&fleet);
     }
 }

@@ -362,7 +362,7 @@ fn a_job_that_no_shell_could_continue_is_not_suspended() {
 }
 
 /// The state of a process as a letter, see proc(5).
-fn state(pid: Pid) -> char {
+pub(crate) fn state(pid: Pid) -> char {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = stat.rsplit_once(") ").map(|(_, fields)| fields);
     fields
