@@ -1,5 +1,8 @@
 //! Log lines about locks and nodes. They never contain passwords.
 
+use core::panic::AssertUnwindSafe;
+use std::panic::catch_unwind;
+
 use quorlock_core::event::{Verdict, Warning};
 use quorlock_core::{Event, Keys, NodeSet, Problem};
 use tracing::{debug, field::display, info, warn};
@@ -12,6 +15,11 @@ use crate::shared::AllNames;
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
 const NODES: &str = "quorlock_driver::nodes";
+
+/// Runs code that logs in the client's task. A subscriber may panic, for example at a closed pipe, and that must not end all locks.
+pub(crate) fn guarded(log: impl FnOnce()) {
+    let _panic = catch_unwind(AssertUnwindSafe(log));
+}
 
 pub(crate) fn loss(keys: &Keys, cause: LostCause) {
     warn!(key = %keys, ?cause, "lock lost");

@@ -271,14 +271,14 @@ impl Driver {
         effects.granted.append(&mut effects.released);
         self.client.relay.start(&mut effects.granted, now);
         for (keys, cause) in effects.losses.drain(..) {
-            log::loss(&keys, cause);
+            log::guarded(|| log::loss(&keys, cause));
         }
         if effects.events.is_empty() {
             return;
         }
         let names = self.client.names();
         for (event, state) in effects.events.drain(..) {
-            log::event(&event, state.as_deref(), &names);
+            log::guarded(|| log::event(&event, state.as_deref(), &names));
             if let Event::Closed(closed) = event {
                 self.closed = Some(closed);
             } else if let Event::Node(_) = event {

@@ -244,9 +244,9 @@ impl<T, const N: usize> PemFiles<T, N> {
         if self.paths.iter().all(|path| path.is_file()) {
             match (self.read)(&self.paths) {
                 Ok(content) => *locked(&self.last) = Arc::new(content),
-                Err(error) => {
+                Err(error) => crate::log::guarded(|| {
                     tracing::warn!(%error, files = ?self.paths, "the client keeps its former certificates");
-                }
+                }),
             }
         }
         Arc::clone(&locked(&self.last))

@@ -18,10 +18,14 @@ use quorlock_tests::servers::Fleet;
 /// The log of all tests in this process.
 static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
+/// A line with this key makes the subscriber panic.
+const BREAKS_THE_LOG: &str = "breaks the log";
+
 struct ToLog;
 
 impl io::Write for ToLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        assert!(!String::from_utf8_lossy(bytes).contains(BREAKS_THE_LOG));
         LOG.lock().unwrap().write(bytes)
     }
 
@@ -79,4 +83,16 @@ fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
         let lines = lines_with(&[key, "waits for itself"]);
         assert_eq!(lines.len(), 1, "{lines:?}");
     }
+}
+
+/// The usual subscriber panics if stdout and stderr are a closed pipe.
+#[test]
+fn a_subscriber_that_panics_costs_no_lock() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(&fleet);
+    let kept = block_on(client.lock("kept").acquire()).unwrap();
+    let short = client.lock(BREAKS_THE_LOG).ttl(Duration::from_millis(300));
+    let _lost = block_on(short.auto_extend(false).acquire()).unwrap();
+    thread::sleep(Duration::from_millis(500));
+    block_on(kept.extend(Duration::from_secs(5))).unwrap();
 }
