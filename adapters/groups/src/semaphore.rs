@@ -49,9 +49,13 @@ const VISIT: Duration = Duration::from_secs(4);
 /// Without a limit, the tries of a few thousand callers would keep the nodes so busy that permits hardly change hands.
 const SEARCHERS: usize = 16;
 
-/// The keys of the permits of a semaphore.
+/// Each permit takes about 200 bytes, so `u32::MAX` of them would end the process.
+const MOST_PERMITS: u32 = 65_536;
+
+/// The keys of the permits of a semaphore: at least one, and at most 65,536.
 pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
-    (0..permits.max(1)).map(move |number| [name, format!("#{number}").as_bytes()].concat())
+    (0..permits.clamp(1, MOST_PERMITS))
+        .map(move |number| [name, format!("#{number}").as_bytes()].concat())
 }
 
 /// A lock with several permits: one for each caller that can hold it at the same time.
@@ -86,7 +90,7 @@ pub struct Semaphore {
 }
 
 impl Semaphore {
-    /// All callers must use the same number of permits. Zero counts as one.
+    /// All callers must use the same number of permits. Zero counts as one, and more than 65,536 count as 65,536.
     #[must_use]
     pub fn new(client: &Client, name: &str, permits: u32) -> Self {
         let permits = permit_keys(name.as_bytes(), permits);

@@ -17,7 +17,7 @@ use quorlock_driver::{
     AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request, RestartCheck,
     RunError, Verdict,
 };
-use quorlock_groups::{MultiRequest, Semaphore};
+use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
 
 const TICKS: u32 = 10;
@@ -271,6 +271,14 @@ fn busy_tasks_of_one_semaphore_use_all_its_permits() {
     let (took, ideal) = (world.time(), 2 * TURNS * WORK);
     println!("{took:?} instead of {ideal:?}");
     assert!(took < ideal * 5 / 4);
+}
+
+#[test]
+fn a_semaphore_without_a_practical_limit_fits_into_memory() {
+    assert_eq!(permit_keys(b"any", u32::MAX).size_hint().1, Some(65_536));
+    let world = Hosts::new(1, 0);
+    let permits = Semaphore::new(&world.builder().build().unwrap(), "any", u32::MAX);
+    assert!(world.run(async move { permits.acquire().await.is_ok() }));
 }
 
 /// Tasks that each wait for a permit, and release it at once.
