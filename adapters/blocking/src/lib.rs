@@ -14,6 +14,8 @@ pub use quorlock_tokio::*;
 
 /// A client for one group of lock nodes. It is created [from](From) the client that [`builder`] builds. It is cheap to clone, and
 /// all clones are the same client.
+///
+/// A client on a runtime of yours works too, but do not call it from a thread of that runtime: the call could wait without end.
 #[derive(Clone, Debug)]
 pub struct BlockingClient(quorlock_tokio::Client);
 
