@@ -3,9 +3,11 @@
 //! The runtime for smol: sockets, timers and a thread. It re-exports all items of `quorlock-driver`.
 
 use core::net::SocketAddr;
-use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::pin::{Pin, pin};
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use std::io;
+use std::panic::catch_unwind;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Instant;
@@ -36,8 +38,17 @@ impl SmolRuntime {
     /// An executor on a new thread. The thread ends when its last client is dropped.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// The system has no thread or file descriptor left.
     pub fn on_own_thread() -> io::Result<Self> {
+        // The first timer starts the reactor of smol, which panics if it can't. Here, that can still become an error.
+        let first_timer = || {
+            let timer = pin!(Sleep::after(Duration::from_secs(1)));
+            timer
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_ready()
+        };
+        catch_unwind(first_timer)
+            .map_err(|_| io::Error::other("no thread or file descriptor is left"))?;
         let executor = Arc::new(Executor::new());
         let (sender, ended) = channel::bounded(1);
         let runtime = Self {

@@ -42,8 +42,9 @@ impl TokioRuntime {
         // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
         let thread = thread::Builder::new().name("quorlock".to_owned());
         let thread = thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
-        let mut builder = runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build()?;
+        // with its feature `signal`, tokio may panic here instead of failing
+        let built = catch_unwind(|| runtime::Builder::new_current_thread().enable_all().build());
+        let runtime = built.map_err(|_| io::Error::other("no file descriptor is left"))??;
         let handle = runtime.handle().clone();
         let thread = Some((thread.thread().id(), Arc::new(sender)));
         start.send(runtime).map_err(io::Error::other)?;
@@ -51,7 +52,7 @@ impl TokioRuntime {
     }
 
     /// The runtime of the calling task, without a thread of its own. If tasks of that runtime block or compute for long, the
-    /// client may fail to renew its leases.
+    /// client may fail to renew its leases. I/O and time must be enabled (`enable_all`).
     ///
     /// # Errors
     /// The caller is not in a tokio runtime.

@@ -15,12 +15,14 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Instant, SystemTime};
 
+use quorlock_driver::RestartCheck;
 use quorlock_driver::{Builder, Client, Guard};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::skew::Skew;
 use quorlock_tests::turn;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// This variable turns the test binary into a program, and names its servers.
 const NODES: &str = "QUORLOCK_TEST_PROGRAM";
@@ -315,4 +317,32 @@ fn a_lock_goes_from_one_process_to_another_while_both_are_killed() {
     servers[2].resume();
     thread::sleep(LEASE + Duration::from_millis(200));
     assert!(servers.iter().all(|server| keys(server).is_empty()));
+}
+
+/// The first runtime of a process needs more descriptors than later ones, and its library may panic without them.
+#[test]
+fn without_file_descriptors_there_is_an_error_or_a_client_that_works() {
+    let Ok(urls) = env::var(NODES) else {
+        let name = "without_file_descriptors_there_is_an_error_or_a_client_that_works";
+        return run(program(name, &Fleet::start(1)));
+    };
+    let usual = getrlimit(Resource::Nofile);
+    for builder in [quorlock_tokio::builder, quorlock_smol::builder] {
+        let client = (0..64).find_map(|most| {
+            let current = Some(most);
+            setrlimit(Resource::Nofile, Rlimit { current, ..usual }).unwrap();
+            let builder = builder().restart_check(RestartCheck::Off);
+            builder.nodes([&urls]).unwrap().build().ok()
+        });
+        // the thread of the client starts meanwhile
+        thread::sleep(Duration::from_millis(100));
+        setrlimit(Resource::Nofile, usual).unwrap();
+        let acquisition = client
+            .unwrap()
+            .lock("key")
+            .acquire_within(Duration::from_secs(10));
+        futures_lite::future::block_on(acquisition)
+            .map(drop)
+            .unwrap();
+    }
 }
