@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
 
-const STRAY_URL: &str = "the URL of a node is in the wrong place, such as that of KEY or CMD: after the subcommand, give \
+const STRAY_URL: &str = "the URL of a node can't be KEY, CMD or the value of another option: after the subcommand, give \
                          --node once for each URL, or --shard once for each group";
 const STRAY_PEM: &str =
     "a text in PEM format is in the wrong place: options take the name of a file";
@@ -146,8 +146,8 @@ fn stray(word: &[u8]) -> Option<&'static str> {
     ];
     let word = String::from_utf8_lossy(word).to_lowercase();
     let has = |part: &str| word.contains(part);
-    // many keys are valid host names or paths
-    let is_no_key =
+    // many keys would also be valid host names or paths, so only these forms count
+    let is_url_form =
         has("://") || word.starts_with(':') && has("@") || word.starts_with('/') && has("pass=");
     // a list or a mistyped URL is not valid, but still has the password
     let has_password = |after_scheme: &str| {
@@ -158,7 +158,7 @@ fn stray(word: &[u8]) -> Option<&'static str> {
             || has("pass=")
     };
     let mut after_schemes = SCHEMES.iter().flat_map(|scheme| word.split(scheme).skip(1));
-    if is_no_key && word.parse::<NodeUrl>().is_ok() || after_schemes.any(has_password) {
+    if is_url_form && word.parse::<NodeUrl>().is_ok() || after_schemes.any(has_password) {
         return Some(STRAY_URL);
     }
     has("-----begin ").then_some(STRAY_PEM)
