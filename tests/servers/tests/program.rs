@@ -15,8 +15,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Instant, SystemTime};
 
-use quorlock_driver::RestartCheck;
-use quorlock_driver::{Builder, Client, Guard};
+use quorlock_driver::{Builder, Client, Guard, RestartCheck};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Fleet, Server};

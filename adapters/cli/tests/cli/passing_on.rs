@@ -16,10 +16,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::support::{
-    Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, through,
+    Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, state, through,
     wait_until,
 };
-use super::terminal::state;
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
 const TRAPS: &str = r"

@@ -243,13 +243,18 @@ pub(crate) fn preload(marks: &Marks, code: &str) -> PathBuf {
     library
 }
 
+/// The state of a process as a letter, see proc(5). `X` if there is no such process.
+pub(crate) fn state(pid: Pid) -> char {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let fields = stat.rsplit_once(") ").map(|(_, fields)| fields);
+    fields
+        .and_then(|fields| fields.chars().next())
+        .unwrap_or('X')
+}
+
 /// Whether a process is alive. A zombie is not.
 pub(crate) fn lives(pid: Pid) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
-    let state = stat
-        .ok()
-        .and_then(|stat| stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned()));
-    test_kill_process(pid).is_ok() && state.is_some_and(|state| !state.starts_with(['Z', 'X']))
+    !matches!(state(pid), 'Z' | 'X') && test_kill_process(pid).is_ok()
 }
 
 /// Waits until the process is dead, and returns when that was, exact to a millisecond.

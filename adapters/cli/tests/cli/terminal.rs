@@ -15,7 +15,7 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use super::support::{Marks, lives, pttl, run_on, wait_for_death, wait_until};
+use super::support::{Marks, lives, pttl, run_on, state, wait_for_death, wait_until};
 
 /// An interactive shell in its own terminal.
 pub(crate) struct Shell {
@@ -359,15 +359,6 @@ fn a_job_that_no_shell_could_continue_is_not_suspended() {
     shell.press("\x1a");
     fs::remove_file(shell.marks().path("ready")).unwrap();
     shell.marks().wait_for("done");
-}
-
-/// The state of a process as a letter, see proc(5).
-pub(crate) fn state(pid: Pid) -> char {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields = stat.rsplit_once(") ").map(|(_, fields)| fields);
-    fields
-        .and_then(|fields| fields.chars().next())
-        .unwrap_or('X')
 }
 
 /// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
