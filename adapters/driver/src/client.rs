@@ -168,7 +168,7 @@ impl Client {
     /// nodes, including those that do not vote.
     ///
     /// Call it when your program starts. An acquisition also waits for nodes that can't be reached, but says so only when it
-    /// fails. This writes nothing, so a server that is full or can't save counts as voting. Its [`NodeStatus::warning`] shows
+    /// fails. This takes no lock, so a server that is full or can't save counts as voting. Its [`NodeStatus::warning`] shows
     /// the error after it has refused a lock.
     ///
     /// ```no_run

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-/// The lints forbid everything that could panic under a mutex, except a failed allocation. Even then, the core can end all
-/// locks by its timers.
+/// The lints forbid panics in our own code under a mutex, but the socket of a runtime may panic there. Even then, the core can end
+/// all locks by its timers.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
