@@ -22,13 +22,29 @@ use crate::time::Instant;
 use crate::wire::command::CommandId;
 
 impl CoreClient {
-    /// Connects to the seeds that are not in use yet.
-    pub(super) fn find_seeds(&mut self) {
+    /// Connects to the seeds that are not in use yet. Returns all seeds for which the client has room.
+    pub(super) fn find_seeds(&mut self) -> NodeSet {
         let seeds = self.cluster.iter().flat_map(|it| &it.config.seeds);
-        for seed in seeds.cloned().collect::<Vec<_>>() {
-            // if there is no room for this seed, the client asks the others
-            let _ = self.find(seed);
+        let seeds: Vec<_> = seeds.cloned().collect();
+        seeds.into_iter().filter_map(|it| self.find(it)).collect()
+    }
+
+    /// Goes back to the seeds if the maps have long named the same primaries, and the client reaches at most half of the slots. These
+    /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
+    fn find_seeds_if_stuck(&mut self, map: &SlotMap) -> NodeSet {
+        let now = self.locks.cx.now;
+        let reaches_most = map.gives_most_slots_to(self.ready_nodes());
+        let Some(cluster) = &mut self.cluster else {
+            return NodeSet::EMPTY;
+        };
+        if reaches_most || map.nodes() != cluster.owners {
+            cluster.stuck_since = None;
+        } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.refresh.longest
+            <= now
+        {
+            return self.find_seeds();
         }
+        NodeSet::EMPTY
     }
 
     /// The node at this address. Adds it if it is new; `None` if the client has as many nodes as it can have.
@@ -96,8 +112,7 @@ impl CoreClient {
     /// Asks for the map. Without a connected node, the client tries the seeds again, and asks the first one that is connected.
     pub(super) fn ask_for_slots(&mut self) {
         let now = self.locks.cx.now;
-        let members = self.locks.cx.nodes.members;
-        let ready: NodeSet = members.iter().filter(|node| self.is_ready(*node)).collect();
+        let ready = self.ready_nodes();
         let Some(cluster) = &mut self.cluster else {
             return;
         };
@@ -148,12 +163,13 @@ impl CoreClient {
         }
         let owners = map.nodes();
         let mut whole = map.is_whole();
+        let seeds = self.find_seeds_if_stuck(&map);
         if let Some(cluster) = &mut self.cluster
             && !owners.is_empty()
         {
             cluster.owners = owners;
             self.locks.set_slots(self.locks.cx.now, map);
-            let others = self.locks.cx.nodes.members.difference(owners);
+            let others = self.locks.cx.nodes.members.difference(owners.union(seeds));
             if !is_old {
                 whole &= self.retire(others);
             } else if is_first {
@@ -185,6 +201,11 @@ impl CoreClient {
     pub(super) fn waits_for_map(&self, node: NodeId) -> bool {
         let has_no_map = self.cluster.as_ref().is_some_and(|it| it.owners.is_empty());
         has_no_map && self.locks.cx.nodes.info(node).is_none()
+    }
+
+    fn ready_nodes(&self) -> NodeSet {
+        let members = self.locks.cx.nodes.members;
+        members.iter().filter(|node| self.is_ready(*node)).collect()
     }
 
     fn is_ready(&self, node: NodeId) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct Cluster {
     /// How many times the client has wanted the map again since it was last connected to the primary of each slot. The pauses
     /// grow with this number.
     pub(crate) attempts: u32,
+    /// Since when the maps have named the same primaries, while the client has reached at most half of the slots.
+    pub(crate) stuck_since: Option<Instant>,
 }
 
 impl Cluster {
@@ -51,6 +53,7 @@ impl Cluster {
             due: Instant::NEVER,
             wanted: false,
             attempts: 0,
+            stuck_since: None,
         }
     }
 

@@ -130,6 +130,12 @@ impl SlotMap {
         self.owners.iter().copied().flatten().collect()
     }
 
+    /// Whether these nodes have more than half of all slots.
+    pub(crate) fn gives_most_slots_to(&self, nodes: NodeSet) -> bool {
+        let owners = self.owners.iter().flatten();
+        owners.filter(|it| nodes.contains(**it)).count() * 2 > self.owners.len()
+    }
+
     /// Whether each slot has an owner.
     pub(crate) fn is_whole(&self) -> bool {
         self.assigned == self.owners.len()

@@ -334,6 +334,72 @@ fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
     assert!(world.find("seed").is_some());
 }
 
+/// Lets 10 s pass. Hosts with a map accept connections and tell that map, and all other hosts are dead. Returns the hosts to which
+/// the client has tried to connect.
+fn run_with_maps(world: &mut World, map_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let mut tried = Vec::new();
+    let host = |world: &World, node| world.client.endpoint(node).unwrap().host.to_string();
+    for millis in (10..10_000).step_by(10) {
+        world.to(millis);
+        for want in world.wants() {
+            let Wants::Connect(node) = want else { continue };
+            let host = host(world, node);
+            match map_of(&host) {
+                _ if world.find(&host).is_none() => {}
+                Some(_) => world.connect(&host),
+                None => world.break_off(&host),
+            }
+            tried.push(host);
+        }
+        for node in world.client.nodes() {
+            let host = host(world, node);
+            if world.find(&host).is_none() {
+                continue;
+            }
+            for command in commands(world.sent(&host).as_bytes()) {
+                let time = format!("*2\r\n$1\r\n{}\r\n$1\r\n0\r\n", millis / 1_000);
+                let map = map_of(&host).filter(|_| command[0] == "CLUSTER");
+                world.receive(&host, &map.unwrap_or(time));
+            }
+        }
+    }
+    tried
+}
+
+/// The seed that answers first has lost its cluster, and still names the old addresses of the primaries. It is a primary itself,
+/// or a replica.
+#[test]
+fn the_seeds_are_tried_again_if_most_slots_stay_out_of_reach() {
+    for first in ["stale", "gone"] {
+        let stale = [(0, 5_000, first), (5_001, 16_383, "old")];
+        let good = [(0, 5_000, "good"), (5_001, 16_383, "new")];
+        let mut world = World::new(&["stale", "good"]);
+        world.connect("stale");
+        world.wants();
+        world.tell_slots("stale", &stale);
+        assert_eq!(world.find("good"), None);
+        run_with_maps(&mut world, |host| match host {
+            "stale" => Some(World::slots(&stale)),
+            "good" | "new" => Some(World::slots(&good)),
+            _ => None,
+        });
+        assert_eq!(world.client.voters(b"foo"), Some(world.node("new").into()));
+        assert_eq!(world.client.nodes().len(), 2, "{first}");
+    }
+}
+
+/// An old seed might replace a good map, and that would cost the locks on the other primaries.
+#[test]
+fn the_seeds_are_not_tried_again_while_most_slots_can_be_reached() {
+    let map = [(0, 11_000, "a"), (11_001, 16_383, "dead")];
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.wants();
+    world.tell_slots("seed", &map);
+    let tried = run_with_maps(&mut world, |host| (host == "a").then(|| World::slots(&map)));
+    assert!(tried.len() > 3 && tried.iter().all(|host| host != "seed"));
+}
+
 /// The cluster knows the seed under an address that the client can't reach, as behind a NAT. So a lock from the seed could be
 /// neither renewed nor released.
 #[test]
