@@ -262,6 +262,11 @@ impl<C: Connection> Stream for Commands<C> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // A guard in a thread-local value is dropped at the end of its thread, where `enter` may panic. Then the client's task writes.
+        if Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed()) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if self.receive(cx)? {
             cx.waker().wake_by_ref();
         }

@@ -1,6 +1,7 @@
 //! Runs the conformance suite over connections of redis-rs. All clients of a test share one connection to each server.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::cell::Cell;
 use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::pin::Pin;
@@ -12,11 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quorlock_redis::{
-    AcquireError, LostCause, Runtime, Stream, Task, Timer, Timing, TokioRuntime, Verdict,
+    AcquireError, Guard, LostCause, Runtime, Stream, Task, Timer, Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
-use quorlock_tests::conformance::{Adapter, Background};
-use quorlock_tests::connection::Connection;
+use quorlock_tests::conformance::{Adapter, Background, wait_until};
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::{Options, Server};
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
@@ -225,6 +226,27 @@ fn a_user_who_may_not_ping_gets_a_lock() {
                 .unwrap(),
         );
     });
+}
+
+/// When a thread ends, tokio's own thread-local values may be destroyed before the guard.
+#[test]
+fn a_guard_may_live_in_a_thread_local_value() {
+    thread_local!(static HELD: Cell<Option<Guard>> = const { Cell::new(None) });
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let client = redis::Client::open(server.url()).unwrap();
+    let connection = tokio.block_on(client.get_connection_manager()).unwrap();
+    let builder = quorlock_redis::builder([("node", connection)]).unwrap();
+    let client = builder.build().unwrap();
+    let request = client.lock("key");
+    let hold = move || {
+        // values are destroyed in the reverse order of their first use
+        HELD.take();
+        HELD.set(tokio.block_on(request.acquire()).ok());
+    };
+    std::thread::spawn(hold).join().unwrap();
+    wait_until("the release", || keys(&server).is_empty());
+    assert_eq!(client.metrics().acquired, 1);
 }
 
 /// A lazy connection has not reached its server yet, so the first command shows that the server is down.
