@@ -8,8 +8,9 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub use futures_lite::future::block_on;
 use futures_lite::future::or;
+// unlike that of `futures_lite`, this one also works in the destructor of a thread-local value
+pub use pollster::block_on;
 pub use quorlock_tokio::*;
 
 /// A client for one group of lock nodes. It is created [from](From) the client that [`builder`] builds. It is cheap to clone, and

@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+use core::cell::Cell;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::thread;
@@ -36,6 +37,29 @@ fn close(client: &BlockingClient, fleet: &Fleet) {
 fn lose(client: &BlockingClient, guard: &BlockingGuard) {
     client.unlock(guard.key()).unwrap();
     assert!(guard.lost_within(Duration::MAX).is_some());
+}
+
+/// When a thread ends, the thread-local values of libraries may be destroyed before ours.
+#[test]
+fn the_destructor_of_a_thread_local_value_may_release_and_close() {
+    struct Held(BlockingClient, Option<BlockingGuard>);
+    impl Drop for Held {
+        fn drop(&mut self) {
+            assert_eq!(self.1.take().unwrap().release().lost, None);
+            self.0.close(Duration::from_secs(5));
+        }
+    }
+    thread_local!(static HELD: Cell<Option<Held>> = const { Cell::new(None) });
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let hold = move || {
+        // values are destroyed in the reverse order of their first use
+        HELD.take();
+        let guard = client.lock("key").acquire().unwrap();
+        HELD.set(Some(Held(client, Some(guard))));
+    };
+    thread::spawn(hold).join().unwrap();
+    assert!(fleet.iter().all(|server| keys(server).is_empty()));
 }
 
 #[test]
