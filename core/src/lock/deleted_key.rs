@@ -24,6 +24,8 @@ pub(crate) struct FormerOwner {
     /// Nodes where another owner had the key, when they said so, and how much of the lease was left. They would have reported
     /// its release.
     held_on: Vec<(NodeId, Instant, Duration)>,
+    /// The most that was left of this owner's lease in any of these answers.
+    longest_left: Duration,
     /// Nodes that have granted the lock without such a report.
     deleted_on: NodeSet,
     /// The former owner has noticed the loss by then.
@@ -33,15 +35,22 @@ pub(crate) struct FormerOwner {
 impl FormerOwner {
     pub(crate) const NONE: Self = Self {
         held_on: Vec::new(),
+        longest_left: Duration::ZERO,
         deleted_on: NodeSet::EMPTY,
         notices_by: Instant::ORIGIN,
     };
 
     /// Another owner has the key on this node, and the node will report its release.
     pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
+        self.longest_left = self.lease().map_or(left, |lease| lease.max(left));
         self.forget(node.into());
         self.held_on.push((node, now, left));
         self.deleted_on.remove(node);
+    }
+
+    /// The owner's lease is at least this long. `None` if no owner is known.
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        (!self.held_on.is_empty()).then_some(self.longest_left)
     }
 
     /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.

@@ -66,7 +66,9 @@ impl Acquisition {
         {
             let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
             if self.is_told_enough(cx, held_on) {
-                let lease = self.request.ttl.as_duration();
+                // the owner may have a shorter lease than we want
+                let (own, seen) = (self.request.ttl.as_duration(), &self.history().former_owner);
+                let lease = seen.lease().map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
             }
             pause = pause.min(until_free);

@@ -767,6 +767,31 @@ fn the_holder_of_a_key_that_is_deleted_node_by_node_is_told_first() {
     ));
 }
 
+/// The waiter can't tell from its own lease how long that of the holder is.
+#[test]
+fn the_holder_of_a_deleted_key_is_told_first_if_the_waiter_has_another_lease() {
+    let is_told_first = |seed, (held, wanted): (u64, u64)| {
+        let [held, wanted] = [held, wanted].map(Duration::from_secs);
+        let world = Hosts::new(3, seed);
+        let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+        world.clone().run(async move {
+            // the first lock of a client is renewed just when the waiter wakes up, which would hide the fault
+            let _first = holder.lock("other").acquire().await.unwrap();
+            let guard = holder.lock("key").ttl(held).acquire().await.unwrap();
+            world.sleep(world.random(held)).await;
+            let waiter = world.spawn(waiter.lock("key").ttl(wanted).acquire());
+            world.sleep(held / 6 + world.random(held * 2)).await;
+            (0..3).for_each(|node| world.delete(node, "key"));
+            waiter.await.is_ok() && !guard.is_held()
+        })
+    };
+    for leases in [(1, 10), (3, 10), (10, 3)] {
+        assert!(always(
+            |seed| (0..10).all(|it| is_told_first(seed * 10 + it, leases))
+        ));
+    }
+}
+
 /// Otherwise the tests of this file would depend on the load of the machine.
 #[test]
 fn real_time_does_not_pass_in_a_simulated_world() {

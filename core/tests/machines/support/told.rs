@@ -6,7 +6,7 @@ use quorlock_core::{
     commands::{Operation, ServerInfo},
 };
 
-use super::{World, config, held, node};
+use super::{World, at, config, held, node};
 
 pub(crate) const CHANNEL: &[u8] = b"key:quorlock-free:{key}";
 /// The lease of the holder, in ms. Waiters with a subscription do not wait for its end.
@@ -57,11 +57,24 @@ pub(crate) fn waiting_in(mut world: World) -> World {
     world
 }
 
+/// The waiter asks once before [`LEFT`] is over, because that may be a short lease that its owner renews. It is not renewed.
+pub(crate) fn look_around(world: &mut World) {
+    assert!(!asks_by(world, LEFT * 3 / 8 - 1));
+    assert!(asks_by(world, LEFT * 3 / 4));
+    let command = world.last.clone().unwrap();
+    world.now = at(LEFT * 3 / 4);
+    refuse_for(world, &command, LEFT / 4);
+}
+
 /// Lets every node refuse a round, and ignores the releases of the lost round.
 pub(crate) fn refuse(world: &mut World, command: &Command) {
+    refuse_for(world, command, LEFT);
+}
+
+fn refuse_for(world: &mut World, command: &Command, left: u64) {
     let mut later = Vec::new();
     for node in command.to {
-        world.answer(node.index(), command, held(LEFT));
+        world.answer(node.index(), command, held(left));
         while let Some(command) = world.poll_command() {
             later.push(command);
         }
