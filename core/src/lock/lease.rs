@@ -309,6 +309,10 @@ impl Lease {
         }
         let answer = match answer {
             RoundAnswer::Script(answer) => answer,
+            // a script is on its way to this node, and only its answer counts
+            _ if self.upkeep.asked_again.contains(node) => return,
+            // `SET` may have been sent all the same
+            RoundAnswer::Count(Err(CommandError::NotSent(_))) => return,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
             // another owner has the lock there, as the answer to `SET` has shown
             RoundAnswer::Count(_) if self.upkeep.missing.contains(node) => return,

@@ -1,8 +1,10 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
-use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
+use quorlock_core::commands::{Answer, ClockSample, Operation, ServerInfo};
 use quorlock_core::event::AcquireFailure;
-use quorlock_core::{AcquireRequest, Config, Event, Fencing, FencingToken, Problem, Ttl, Wait};
+use quorlock_core::{
+    AcquireRequest, CommandError, Config, Event, Fencing, FencingToken, Problem, Ttl, Wait,
+};
 
 use crate::support::{
     Command, Said, World, acquired, at, clock, config, failed, failure, held, node, nodes,
@@ -482,6 +484,38 @@ fn a_node_with_another_owner_is_not_released() {
     world.answer(2, &script, held(500));
     world.set.release(world.now, lock).unwrap();
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
+}
+
+/// The rival releases its key between our `SET` and our script.
+#[test]
+fn a_node_is_released_if_its_script_grants_after_a_late_refusal_of_set() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let [clock, set, count] = plain_round(&mut world);
+    world.answer(2, &clock, failed("BUSY Redis is busy running a script"));
+    let script = world.command(Operation::Acquire);
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.answer(2, &set, held(500));
+    world.answer(2, &script, Said::Done);
+    world.set.release(world.now, lock).unwrap();
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
+}
+
+#[test]
+fn a_node_is_released_if_only_the_command_for_its_counter_was_not_sent() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let [_, set, count] = plain_round(&mut world);
+    world.answer_all(&set, &Said::Done);
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    let lock = acquired(world.event()).lock;
+    let not_sent = Answer::none(Operation::Count, CommandError::NotSent(Problem::Overloaded));
+    world
+        .set
+        .handle_answer(world.now, node(2), count.id, not_sent);
+    world.set.release(world.now, lock).unwrap();
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
 /// The scripts that renew a lease ask for the time as well.
