@@ -19,6 +19,9 @@ use crate::locks::{Intent, Lifecycles, millis};
 const NODES: usize = 3;
 const NEEDED: usize = 2;
 
+/// A node executes a command at most this long after it was sent. The client gives up on a release after a minute.
+const LATEST: Duration = Duration::from_secs(45);
+
 #[derive(Arbitrary, Debug)]
 enum Step {
     /// A node answers its oldest open command.
@@ -63,7 +66,8 @@ enum State {
 ///   enough nodes have agreed;
 /// - commands go only to connected nodes, except a repair, which an adapter answers with `NotSent`;
 /// - after `handle_timeout` no timeout is due, and no lock is held after its end;
-/// - after `close` every lock ends, and there is no further timeout.
+/// - after `close` every lock ends, and there is no further timeout;
+/// - everything that was granted is given back: `Closed` names each node that still has one of our keys.
 pub fn check(input: &[u8]) {
     let mut source = Unstructured::new(input);
     let choice = source.arbitrary::<u8>().unwrap_or(0);
@@ -83,7 +87,7 @@ pub fn check(input: &[u8]) {
     {
         run.step(step);
     }
-    run.finish();
+    run.finish(!(choice / 6).is_multiple_of(2));
 }
 
 struct Run {
@@ -91,7 +95,10 @@ struct Run {
     now: Instant,
     lives: Lifecycles,
     connected: NodeSet,
-    open: [VecDeque<Command>; NODES],
+    /// The commands that each node has not answered, and when they were sent.
+    open: [VecDeque<(Command, Instant)>; NODES],
+    /// The keys that nodes may have, and when they expire.
+    stored: HashMap<(NodeId, Owner), Instant>,
     /// Nodes that granted an acquire, for each owner.
     granted: HashMap<Owner, NodeSet>,
     /// The owner of each lock that was acquired.
@@ -113,6 +120,7 @@ impl Run {
             lives: Lifecycles::default(),
             connected: NodeSet::EMPTY,
             open: [const { VecDeque::new() }; NODES],
+            stored: HashMap::new(),
             granted: HashMap::new(),
             owners: HashMap::new(),
             renewed: HashMap::new(),
@@ -138,11 +146,12 @@ impl Run {
 
     fn answer(&mut self, choice: u8, reply: Reply) {
         let place = usize::from(choice) % NODES;
-        let Some(command) = self.open[place].pop_front() else {
+        let Some((command, sent)) = self.open[place].pop_front() else {
             return;
         };
         let node = node(place);
         let answer = reply.to(&command);
+        self.execute(node, &command, &answer, self.now.min(sent + LATEST));
         let granted = matches!(
             answer,
             Answer::Acquire(Ok(AcquireReply::Granted))
@@ -166,6 +175,59 @@ impl Run {
             self.granted.entry(claim.owner).or_default().insert(node);
         }
         self.set.handle_answer(self.now, node, command.id, answer);
+    }
+
+    /// Notes the keys that a command has set or deleted at the time `at`.
+    fn execute(&mut self, node: NodeId, command: &Command, answer: &Answer, at: Instant) {
+        let (is_set, is_gone) = match answer {
+            Answer::Acquire(Ok(reply))
+            | Answer::Repair(Ok(reply))
+            | Answer::HandOver(Ok((_, reply))) => (
+                *reply == AcquireReply::Granted,
+                matches!(
+                    reply,
+                    AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_)
+                ),
+            ),
+            Answer::Set(Ok(is_set)) => (*is_set, false),
+            // these commands may have been executed
+            Answer::Acquire(Err(error))
+            | Answer::HandOver(Err(error))
+            | Answer::Repair(Err(error))
+            | Answer::Set(Err(error)) => (*error == CommandError::ConnectionLost, false),
+            _ => (false, false),
+        };
+        if let Instruction::Acquire(claim)
+        | Instruction::HandOver { to: claim, .. }
+        | Instruction::Repair(claim)
+        | Instruction::Set(claim) = &command.instruction
+        {
+            if is_set {
+                let expires = at + claim.ttl.as_duration();
+                self.stored.insert((node, claim.owner), expires);
+            } else if is_gone {
+                self.stored.remove(&(node, claim.owner));
+            }
+        }
+        match (&command.instruction, answer) {
+            (Instruction::Extend { owner, ttl }, Answer::Extend(Ok(ExtendReply::Extended))) => {
+                let renew =
+                    |expires: &mut Instant| *expires = (at + ttl.as_duration()).max(*expires);
+                self.stored.entry((node, *owner)).and_modify(renew);
+            }
+            (Instruction::Extend { owner, .. }, Answer::Extend(Ok(_)))
+            | (Instruction::HandOver { from: owner, .. }, Answer::HandOver(Ok(_)))
+            | (Instruction::Release { owner, .. }, Answer::Release(Ok(_))) => {
+                self.stored.remove(&(node, *owner));
+            }
+            // the client can't give back a key that it may not delete
+            (Instruction::Release { owner, .. }, Answer::Release(Err(error)))
+                if error.to_string().contains("NOPERM") =>
+            {
+                self.stored.remove(&(node, *owner));
+            }
+            _ => {}
+        }
     }
 
     fn change(&mut self, choice: u8, state: State) {
@@ -199,8 +261,9 @@ impl Run {
         }
         self.set.handle_node(self.now, node, state);
         if !connected {
-            for command in std::mem::take(&mut self.open[place]) {
+            for (command, sent) in std::mem::take(&mut self.open[place]) {
                 let lost = Answer::none(command.operation(), CommandError::ConnectionLost);
+                self.execute(node, &command, &lost, sent);
                 self.set.handle_answer(self.now, node, command.id, lost);
             }
         }
@@ -228,6 +291,9 @@ impl Run {
             match self.set.poll() {
                 NextStep::Event(event) => {
                     self.count_votes(&event);
+                    if let Event::Closed(closed) = &event {
+                        self.assert_given_back(closed.unconfirmed);
+                    }
                     self.lives.on_event(self.now, &event);
                 }
                 NextStep::Send(command) => self.send(&command),
@@ -240,7 +306,7 @@ impl Run {
         assert!(!command.to.is_empty(), "{command:?} to nobody");
         for node in command.to {
             if self.connected.contains(node) {
-                self.open[node.index()].push_back(command.clone());
+                self.open[node.index()].push_back((command.clone(), self.now));
             } else {
                 // a node that disconnects after its vote may get a repair
                 assert_eq!(
@@ -270,8 +336,15 @@ impl Run {
         assert!(voted.len() >= NEEDED, "{event:?}");
     }
 
-    /// Closes and waits. The nodes do not answer any more.
-    fn finish(mut self) {
+    fn assert_given_back(&self, unconfirmed: NodeSet) {
+        for (&(node, owner), &expires) in &self.stored {
+            let is_left = expires > self.now && !unconfirmed.contains(node);
+            assert!(!is_left, "{node} keeps the key of {owner}");
+        }
+    }
+
+    /// Closes and waits. From now on, the nodes execute every command, or answer none.
+    fn finish(mut self, nodes_answer: bool) {
         if !self.lives.is_closed() {
             self.set
                 .close(self.now, self.now + Duration::from_secs(100));
@@ -279,6 +352,11 @@ impl Run {
             self.settle();
         }
         for _ in 0..1_000 {
+            for choice in (0..=2).filter(|_| nodes_answer) {
+                while !self.open[usize::from(choice)].is_empty() {
+                    self.step(Step::Answer(choice, Reply::Done));
+                }
+            }
             let Some(at) = self.set.poll_timeout() else {
                 break;
             };
