@@ -25,6 +25,10 @@ use crate::signals::{Signals, unblocked};
 /// has got it too.
 const SPREAD: Duration = Duration::from_millis(5);
 
+/// If the keeper has not reported the end of the command this long after the time for `SIGKILL`, `quorlock` sends that signal
+/// too. A debugger may hold the keeper, for example.
+const KEEPER_IS_LATE: Duration = Duration::from_millis(20);
+
 const KEEPER_DIED: &str =
     "the command was killed, because the process that watches it (lock-keeper) was killed";
 
@@ -107,11 +111,17 @@ impl Supervisor {
         self.keeper.tell(&ToKeeper::Start(job)).await;
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
+        let mut killed_at: Option<Moment> = None;
         loop {
+            // repeats the kill, because a process may have just started another one
+            let kill_at = killed_at.unwrap_or(told.kill).after(KEEPER_IS_LATE);
             tokio::select! {
                 biased;
                 news = self.keeper.news() => match news {
-                    Some(FromKeeper::Ended(ended)) => {
+                    Some(FromKeeper::Ended(mut ended)) => {
+                        if killed_at.is_some() && ended.ending != Some(Ending::Suspended) {
+                            ended.ending = Some(Ending::Deadline);
+                        }
                         let held = Ended::Held(ExitStatus::from_raw(ended.status));
                         return Ok(lost_while(ended, guard, lost).map_or(held, Ended::Lost));
                     }
@@ -141,8 +151,13 @@ impl Supervisor {
                     let until = part.told.valid_until.min(guard.valid_until());
                     let now = Moment::now();
                     let left = until.saturating_duration_since(Instant::now());
-                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.after(left)))).await;
+                    told = rule.lost(now, now.after(left));
+                    self.keeper.tell(&ToKeeper::Deadline(told)).await;
                     lost = Some(part);
+                }
+                () = after_news(kill_at) => {
+                    self.keeper.kill_in_its_place();
+                    killed_at = Some(Moment::now());
                 }
                 () = tokio::time::sleep(rule.refresh()) => {}
             }
@@ -155,6 +170,13 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// Waits until this time, and then lets the event loop look at its sockets. If this process was stopped, timers fire first,
+/// although the keeper may have reported long ago.
+async fn after_news(at: Moment) {
+    tokio::time::sleep(at.since(Moment::now())).await;
+    tokio::task::yield_now().await;
 }
 
 /// The current deadline of the command; `None` if the lock is lost.

@@ -12,7 +12,8 @@
 //!
 //! The keeper has its own process group, so that Ctrl-Z does not stop it. On Linux, it adopts every process that
 //! the command leaves behind (`PR_SET_CHILD_SUBREAPER` in prctl(2)). So as long as the keeper has a child, a process of the
-//! command is running. If the keeper itself is killed, `quorlock` adopts these processes and kills them.
+//! command is running. If the keeper itself is killed, `quorlock` adopts these processes and kills them. It also
+//! kills them if the keeper misses a deadline.
 //!
 //! Other systems have no such adoption. There, only the command and its process group are ended, and `quorlock` does not
 //! wait for processes that the command leaves running.
@@ -139,6 +140,13 @@ impl Keeper {
                 Ok(None) | Err(_) => return,
             }
         }
+    }
+
+    /// Kills the processes of the command, because the keeper has not done so in time. The keeper stays, to report their end.
+    pub(crate) fn kill_in_its_place(&self) {
+        let mut processes = tree::descendants_without(&self.inherited);
+        processes.retain(|pid| Some(*pid) != self.pid);
+        tree::kill_all(processes, None);
     }
 
     /// Kills the processes of the command after the keeper was killed. Reports the first one that belongs to another user.

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::fs;
 use std::io::Write;
+use std::process::Command;
 use std::thread;
 use std::time::Instant;
 
@@ -13,7 +14,8 @@ use quorlock_tests::turn;
 use rustix::process::Pid;
 
 use super::support::{
-    Marks, Running, pttl, run_on, run_script, wait_for_death, wait_for_key, wait_until,
+    Marks, Running, lives, pttl, run_on, run_script, through, wait_for_death, wait_for_key,
+    wait_until,
 };
 
 /// A command that ignores SIGTERM, but creates the file `told` when it gets it.
@@ -98,6 +100,81 @@ fn dead_before_the_end_of_validity_when_all_nodes_are_stopped() {
         let own = outcome.event("lost")["ended_before_ms"].as_f64().unwrap();
         assert!(own > 0.0, "{own} ms by its own account");
     }
+}
+
+/// `SIGCONT` does not continue a process that a debugger holds.
+#[cfg(target_os = "linux")]
+#[test]
+fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
+    use nix::sys::{ptrace, wait::waitpid};
+
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = format!("echo $PPID > keeper; {STUBBORN}");
+    let (running, pid) = start(&fleet, &marks, "3s", "0s", &script);
+    let keeper = nix::unistd::Pid::from_raw(marks.pid("keeper").as_raw_pid());
+    if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
+        return println!("LEFT OUT: this user may not trace a process: {error}");
+    }
+    ptrace::interrupt(keeper).unwrap();
+    waitpid(keeper, None).unwrap();
+    thread::sleep(Duration::from_secs(3));
+    assert!(lives(pid), "the lock is still renewed");
+    let lease = fresh_lease(&fleet, "key", Duration::from_secs(3));
+    fleet[0].pause();
+    thread::sleep(lease.valid_until.saturating_duration_since(Instant::now()));
+    let has_outlived = lives(pid);
+    ptrace::detach(keeper, None).unwrap();
+    assert!(!has_outlived);
+    assert_eq!(running.finish().code(), 74);
+}
+
+/// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
+#[test]
+fn a_command_with_many_processes_is_killed_earlier() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = format!("for it in $(seq 800); do sleep 30 & done; {STUBBORN}");
+    let (running, pid) = start(&fleet, &marks, "3s", "0s", &script);
+    let lease = fresh_lease(&fleet, "key", Duration::from_secs(3));
+    fleet[0].pause();
+    let dead = wait_for_death(pid);
+    let left = lease.valid_until.saturating_duration_since(dead);
+    assert!(left > Duration::from_millis(200), "{left:?}");
+    assert_eq!(running.finish().code(), 74);
+}
+
+#[test]
+fn a_command_that_cannot_be_killed_is_reported_once() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let may_not_kill = ["setpriv", "--bounding-set", "-kill"];
+    let other_user = ["setpriv", "--reuid", "65534"];
+    let mut trial = Command::new(other_user[0]);
+    trial.args(&other_user[1..]).arg("true");
+    if !through(&may_not_kill, &trial)
+        .status()
+        .is_ok_and(|it| it.success())
+    {
+        return println!("LEFT OUT: this test needs root and setpriv");
+    }
+    let script = format!(
+        "echo $$ > part; mv part pid; exec {} sleep 3",
+        other_user.join(" ")
+    );
+    let command = run_on(
+        &fleet.urls(),
+        &["--json", "--ttl", "1s", "key", "sh", "-c", &script],
+    );
+    let mut command = through(&may_not_kill, &command);
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    let pid = marks.pid("pid");
+    fleet[0].pause();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert_eq!(outcome.event("unkillable")["pid"], pid.as_raw_pid());
+    assert_eq!(outcome.stderr.matches("unkillable").count(), 1);
 }
 
 #[test]

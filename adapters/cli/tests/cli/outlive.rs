@@ -266,6 +266,27 @@ fn a_command_that_has_ended_in_time_is_no_loss() {
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
 }
 
+/// `quorlock` continues between its last deadline for the keeper and the end of validity, and must not enforce that deadline.
+#[test]
+fn a_service_that_was_left_in_time_outlives_a_quorlock_that_was_stopped() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sh -c 'echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done' > log 2>&1 & \
+                  while [ ! -e go ]; do sleep 0.02; done";
+    let options = ["--ttl", "6s", "--background", "leave"];
+    let running = run_script(&fleet, &marks, &options, script);
+    let service = marks.pid("pid");
+    running.signal(Signal::STOP);
+    fs::write(marks.path("go"), "").unwrap();
+    // that deadline is about 360 ms before the key expires
+    wait_until("the deadline", || {
+        (pttl(&fleet[0], "key") < 300).then_some(())
+    });
+    running.signal(Signal::CONT);
+    assert_eq!(running.finish().code(), 0);
+    assert!(lives(service));
+}
+
 /// The parent of a process, see proc(5).
 fn parent(of: Pid) -> Pid {
     let stat = fs::read_to_string(format!("/proc/{of}/stat")).unwrap();
