@@ -256,18 +256,18 @@ impl Refusal {
     /// Explains the refusal. Nodes refuse a used ticket even if the lock is free.
     fn why_contended(&self, free_in: Option<Duration>) -> String {
         let client = if self.held_here { "this" } else { "another" };
+        let has = |is_kind: fn(&Problem) -> bool| self.problems.iter().any(|(_, it)| is_kind(it));
+        let is_only_queued = has(|it| matches!(it, Problem::NotNext(_)))
+            && !has(|it| matches!(it, Problem::Held(_)));
         match free_in {
             _ if self.had_ticket => "the ticket was used, or its lease has ended".to_owned(),
+            _ if is_only_queued => {
+                "it is free, but another client is ahead in its queue".to_owned()
+            }
             Some(span) => format!(
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
-            None if self
-                .problems
-                .iter()
-                .any(|(_, it)| *it == Problem::TokenTooLow) =>
-            {
-                format!("{client} client was faster")
-            }
+            None if has(|it| *it == Problem::TokenTooLow) => format!("{client} client was faster"),
             None => format!("{client} client holds it without a time limit"),
         }
     }
@@ -409,6 +409,15 @@ mod tests {
             let text = refusal.why_contended(free_in);
             assert!(text.starts_with("this client holds it"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_place_in_the_queue_is_not_taken_for_a_holder() {
+        let left = Duration::from_secs(1);
+        let (ahead, held) = (Problem::NotNext(left), Problem::Held(Some(left)));
+        let text = |problems| refusal_with(problems).why_contended(Some(left));
+        assert!(text(vec![ahead.clone(), Problem::Silent]).contains("ahead in its queue"));
+        assert!(text(vec![ahead, held]).contains("holds it"));
     }
 
     #[test]
