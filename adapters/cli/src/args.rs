@@ -246,7 +246,7 @@ pub(crate) enum Action {
     ///
     /// Use it if the holder is dead, or must stop. A holder that is alive notices this at its next renewal, and may act until then.
     /// This also removes the mark of a job that is done (`quorlock run --every`), so that the job can run again. Then it shows who
-    /// has the lock.
+    /// has the lock. With `quorlock run --permits`, the locks are KEY#0, KEY#1 and so on.
     ///
     /// Exit status: 0 the holder does not have the lock any more; 64 bad arguments; 69 it may still have the lock.
     Unlock(LockArgs),

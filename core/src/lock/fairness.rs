@@ -17,7 +17,7 @@ use crate::nodes::id::NodeSet;
 use crate::owner::Owner;
 
 /// The order in which waiters of several clients get a lock. All clients must use the same order, because clients without a queue
-/// overtake those with one.
+/// overtake those with one. And a client with a queue may never let them in, if its own tasks want the key without a break.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Fairness {
     /// The first client to ask for a free lock gets it. Only waiters of the same client that want the same keys are served in
