@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use clap::builder::{
-    FalseyValueParser, OsStringValueParser, PossibleValuesParser, Resettable, StyledStr,
+    BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, StyledStr,
     TypedValueParser,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -53,7 +53,9 @@ impl Cli {
             // only --help-all shows the options that have a heading
             let is_common = arg.get_help_heading().is_none();
             let arg = arg.hide_short_help(!is_common);
-            if value.is_some_and(|value| value.is_empty()) {
+            // a flag that is off must not conflict with other options
+            let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
+            if value.is_some_and(|value| value.is_empty() || is_flag && is_off(value)) {
                 arg.env(Resettable::Reset)
             } else {
                 arg
@@ -131,6 +133,12 @@ impl Cli {
         }
         Ok(self)
     }
+}
+
+/// Whether a variable has a value such as `0`, `no` or `false`.
+fn is_off(value: OsString) -> bool {
+    let parsed = BoolishValueParser::new().parse(&clap::Command::default(), None, value);
+    parsed.is_ok_and(|is_on| !is_on)
 }
 
 /// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
@@ -284,7 +292,7 @@ pub(crate) struct NodeArgs {
 
     /// The nodes belong to a Redis Cluster. quorlock finds all primaries through them, and locks KEY on the one that has its hash
     /// slot. Not possible with --restart-check strict.
-    #[arg(long, conflicts_with = "shards")]
+    #[arg(long, conflicts_with = "shards", env = "QUORLOCK_CLUSTER", value_parser = BoolishValueParser::new())]
     pub(crate) cluster: bool,
 
     /// A group of nodes that has some of the keys; give the option once for each group [default: QUORLOCK_SHARDS, separated by
@@ -333,7 +341,7 @@ pub(crate) struct NodeArgs {
     pub(crate) server_name: Option<String>,
 
     /// Use servers that delete keys when their memory is full (maxmemory-policy), although they may delete a lock.
-    #[arg(long)]
+    #[arg(long, env = "QUORLOCK_ACCEPT_EVICTION", value_parser = BoolishValueParser::new())]
     pub(crate) accept_eviction: bool,
 
     /// The longest lease that any client of these nodes uses. The same for all clients. A server does not vote for this long after
@@ -355,7 +363,7 @@ pub(crate) struct NodeArgs {
 #[command(next_help_heading = "Votes (the same for all clients)")]
 pub(crate) struct VoteArgs {
     /// How many nodes must grant a lock: majority, all, or a number above half.
-    #[arg(long, default_value = "majority", value_parser = quorum)]
+    #[arg(long, default_value = "majority", value_parser = quorum, env = "QUORLOCK_QUORUM")]
     pub(crate) quorum: Quorum,
 
     /// How to notice a server that has forgotten its locks. uptime: a server does not vote until it is older than --max-ttl. strict:
@@ -365,11 +373,12 @@ pub(crate) struct VoteArgs {
     pub(crate) restart_check: RestartCheck,
 
     /// Clients get the lock in the order in which they asked. With --wait 0, you do not get a lock that others wait for.
-    #[arg(long, env = "QUORLOCK_FAIR", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "QUORLOCK_FAIR", value_parser = BoolishValueParser::new())]
     pub(crate) fair: bool,
 
     /// Whether locks have fencing tokens. Without them, the servers have less work and store no counters.
-    #[arg(long, default_value = "on", value_parser = one_of([("on", Fencing::On), ("off", Fencing::Off)]))]
+    #[arg(long, default_value = "on", env = "QUORLOCK_FENCING",
+        value_parser = one_of([("on", Fencing::On), ("off", Fencing::Off)]))]
     pub(crate) fencing: Fencing,
 
     #[command(flatten)]
@@ -595,11 +604,11 @@ pub(crate) struct ReplicaArgs {
 
     /// How long a node waits for its replicas, each time.
     #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = duration,
-        requires = "replicas")]
+        requires = "replicas", env = "QUORLOCK_REPLICA_TIMEOUT")]
     replica_timeout: Duration,
 
     /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly).
-    #[arg(long, requires = "replicas")]
+    #[arg(long, requires = "replicas", env = "QUORLOCK_REPLICA_FSYNC", value_parser = BoolishValueParser::new())]
     replica_fsync: bool,
 }
 

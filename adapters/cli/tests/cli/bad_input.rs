@@ -268,6 +268,32 @@ fn an_empty_variable_is_not_set() {
 }
 
 #[test]
+fn options_about_the_servers_have_variables() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    fleet[2].kill();
+    let run = |variables: &[(&str, &str)]| {
+        let script = "echo ${QUORLOCK_TOKEN:-none}";
+        let mut command = run_on(&fleet.urls(), &["-n", "key", "sh", "-c", script]);
+        command.envs(variables.iter().copied());
+        outcome(command)
+    };
+    assert_eq!(run(&[("QUORLOCK_FENCING", "off")]).stdout, "none\n");
+    assert_eq!(run(&[("QUORLOCK_QUORUM", "all")]).code(), 69);
+    assert_eq!(run(&[("QUORLOCK_CLUSTER", "yes")]).code(), 69);
+    let replicas = [("QUORLOCK_REPLICAS", "1"), ("QUORLOCK_REPLICA_FSYNC", "1")];
+    assert!(run(&replicas).stderr.contains("WAITAOF"));
+    assert_eq!(run(&[("QUORLOCK_REPLICA_TIMEOUT", "soon")]).code(), 64);
+    // the flag would need --replicas
+    assert_eq!(run(&[("QUORLOCK_REPLICA_FSYNC", "0")]).code(), 0);
+    Connection::to(&fleet[0]).call(&["CONFIG", "SET", "maxmemory", "1gb"]);
+    Connection::to(&fleet[0]).call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+    for (value, code) in [("no", 69), ("flase", 64), ("1", 0)] {
+        assert_eq!(run(&[("QUORLOCK_ACCEPT_EVICTION", value)]).code(), code);
+    }
+}
+
+#[test]
 fn a_wrong_variable_is_named() {
     let _turn = turn::take();
     for (name, value, words) in [

@@ -25,11 +25,11 @@ pub(crate) fn quorlock() -> Command {
 /// Another build of `quorlock`, with the same environment.
 pub(crate) fn program(path: &Path) -> Command {
     let mut command = Command::new(path);
+    let names = std::env::vars_os().map(|(name, _)| name);
+    for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"QUORLOCK_")) {
+        command.env_remove(name);
+    }
     command
-        .env_remove("QUORLOCK_FAIR")
-        .env_remove("QUORLOCK_NODES")
-        .env_remove("QUORLOCK_SHARDS")
-        .env_remove("QUORLOCK_SHARD_BY")
         .env_remove("RUST_LOG")
         // the servers have just started
         .env("QUORLOCK_RESTART_CHECK", "off")
