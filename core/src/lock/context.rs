@@ -318,6 +318,10 @@ impl Context {
         {
             release.on_unreplicated_mark(self.now, node, released);
             self.settle_release(id);
+        } else if release.keeps_key_after(released, acquired) {
+            release.only_delete_on(node);
+            self.send_release(id, self.nodes.connected, false);
+            self.settle_release(id);
         } else {
             self.on_release_answer(node, id, Ok(released));
         }

@@ -19,7 +19,7 @@ use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
 use crate::wire::command::{Claim, Command, Instruction};
-use crate::wire::reply::{CommandError, ReleaseReply};
+use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// How long after the end of the lease a release still waits for a node that can't be reached. The node has our key only if it
@@ -262,6 +262,24 @@ impl PendingRelease {
             ReleaseReply::HeldByOther => false,
         };
         self.pause(node, now);
+    }
+
+    /// Whether a node still has our key after this reply to a handover. A node that refuses to give the key back to a detached
+    /// owner does not delete it either.
+    pub(crate) fn keeps_key_after(&self, released: ReleaseReply, acquired: AcquireReply) -> bool {
+        let gives_back = self.next_owner.is_some_and(|(it, _)| it != Owner::DONE);
+        let is_refused = matches!(
+            acquired,
+            AcquireReply::DeadlinePassed | AcquireReply::NotArmed
+        );
+        gives_back && is_refused && released == ReleaseReply::Released
+    }
+
+    /// The node gets the release again, and only has to delete the key.
+    pub(crate) const fn only_delete_on(&mut self, node: NodeId) {
+        self.pending.remove(node);
+        self.only_delete.insert(node);
+        self.unsent.insert(node);
     }
 
     /// The release has failed on a node. Returns true if the node must get it again at once, with the text of the script.

@@ -114,7 +114,9 @@ impl Acquisition {
     /// A node reports that the owner has released the lock there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
         self.expect_no_release(node.into());
-        if self.waiter().is_some_and(|it| !it.is_named_by(message)) {
+        // a free key is of no use to an adoption
+        if self.request.adopts.is_some() || self.waiter().is_some_and(|it| !it.is_named_by(message))
+        {
             return Next::Stay;
         }
         match &mut self.state {

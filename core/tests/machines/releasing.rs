@@ -8,7 +8,7 @@ use quorlock_core::{
     RestartCheck, ServerError, Ttl, UnknownLock, Wait,
 };
 
-use crate::support::told::waiting;
+use crate::support::told::{free, waiting};
 use crate::support::{
     Command, EPOCH, Said, TTL, VALIDITY, World, acquired, at, clock, config, encoded, failed,
     failure, guarded, held, millis, node, nodes, released, run_to, up,
@@ -935,6 +935,38 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
     ));
     // it had not answered when the round was lost
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
+    world.no_command();
+}
+
+/// The node says that it had our key, but it deletes nothing if it refuses an adoption.
+#[test]
+fn a_node_that_refuses_to_give_the_key_back_gets_a_release() {
+    for refusal in [Said::DeadlinePassed, Said::NotArmed] {
+        let mut world = World::new(3);
+        let (lock, command) = adopt(&mut world, other_owner());
+        world.answer(0, &command, both(Said::Done, Said::Done));
+        world.set.cancel(world.now, lock);
+        let back = world.command(Operation::HandOver);
+        world.answer(0, &back, both(Said::Done, refusal));
+        let release = world.command(Operation::Release);
+        assert_eq!((release.to, release.owner), (nodes(&[0]), command.owner));
+    }
+}
+
+/// A waiter that loses a round releases its votes. If that woke the adoption, the two would wake each other without a pause.
+#[test]
+fn a_message_does_not_wake_an_adoption() {
+    let mut world = waiting(3);
+    world.set.cancel(world.now, LockId::from_bits(0));
+    let (_, command) = adopt(&mut world, other_owner());
+    world.answer(0, &command, both(Said::Done, Said::Done));
+    for index in [1, 2] {
+        world.answer(index, &command, both(Said::HeldByOther(None), held(TTL)));
+    }
+    world.command(Operation::HandOver);
+    free(&mut world, 1);
+    free(&mut world, 2);
+    world.set.handle_timeout(world.now);
     world.no_command();
 }
 
