@@ -161,10 +161,10 @@ impl Acquisition {
         let at = if !self.could_win_without(cx, held_on) {
             if is_fair {
                 soon(cx)
-            } else if self.is_told_enough(cx, held_on) {
+            } else if self.is_told_enough(cx, held_on.intersection(self.pushed_by)) {
                 return Next::Stay;
             } else {
-                // a late node may have no key, and then it sends no message
+                // a node sends no message if it has no subscription, or if it is late and has no key
                 cx.now + cx.random.jitter(cx.config.timing.retry.longest)
             }
         } else if is_fair {

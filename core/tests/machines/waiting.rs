@@ -533,6 +533,27 @@ fn a_refused_subscription_does_not_end_the_others() {
     assert!(listens.any(|listen| listen.keys.first() == "key"));
 }
 
+/// The first node keeps the key of a crashed client, and the second one can't report the release.
+#[test]
+fn a_waiter_does_not_wait_for_the_message_of_a_node_without_a_subscription() {
+    let mut world = world(3);
+    world.acquire(Wait::Forever);
+    let first = world.command(Operation::Acquire);
+    world.answer_all(&first, &held(9_000));
+    while world
+        .next_command()
+        .is_some_and(|it| it.operation() != Operation::Subscribe)
+    {}
+    let listen = world.last.clone().unwrap();
+    world.answer(1, &listen, failed("NOPERM no channel"));
+    let second = world.command(Operation::Acquire);
+    world.answer_all(&second, &held(9_000));
+    while world.next_command().is_some() {}
+    assert!(!asks_by(&mut world, 250));
+    free(&mut world, 2);
+    assert!(asks_by(&mut world, 500));
+}
+
 #[test]
 fn a_subscription_outlasts_its_waiter_for_a_while() {
     let mut world = waiting(1);
