@@ -32,6 +32,9 @@ const DURING_SPLIT_VOTE: u32 = 100;
 /// would look like a split vote, and the waiters would always be later than the last holder.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
+/// Messages may start this many rounds of a waiter for several keys without a pause between them.
+const FREE_ROUNDS: u32 = 8;
+
 impl Acquisition {
     /// Waits for the next round after a lost one.
     pub(crate) fn back_off(&mut self, cx: &mut Context, reason: AcquireFailure) -> Next {
@@ -176,12 +179,31 @@ impl Acquisition {
             let longest = round * self.rounds_to_wait(cx, held_on);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
+        let at = at.max(self.earliest_round(cx));
         if at == cx.now && held_on.is_empty() {
             // all nodes that refused have reported the release, so start now and save a timer
             return self.start_round(cx);
         }
         self.try_again(at);
         Next::Stay
+    }
+
+    /// The earliest time at which a message may start the next round.
+    ///
+    /// A waiter for several keys also gets messages about keys that have not blocked it. If old keys block two such waiters on
+    /// different nodes, each one gets some votes, and wakes the other when it releases them. So after many rounds, they pause.
+    fn earliest_round(&self, cx: &Context) -> Instant {
+        let history = self.history();
+        let Some(round) = history.last_round else {
+            return Instant::ORIGIN;
+        };
+        let got_votes = !round.granted.union(history.slow).is_empty();
+        let may_wake_others = self.request.keys.are_several() && got_votes;
+        if may_wake_others && self.attempt > FREE_ROUNDS && !self.has_met_rival() {
+            round.started + cx.config.timing.retry.pause(self.attempt - FREE_ROUNDS)
+        } else {
+            Instant::ORIGIN
+        }
     }
 
     /// The longest pause after a message, in rounds. Other owners still seem to have the key on the nodes `held_on`.

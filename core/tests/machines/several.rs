@@ -285,6 +285,41 @@ fn a_release_of_any_of_the_keys_wakes() {
     }
 }
 
+/// The rounds of a waiter in 2 s, if `b` is released every millisecond. In each round, the nodes answer in this order.
+fn rounds_beside_a_busy_key(answers: &[Said; 3]) -> usize {
+    let (mut world, _) = waiting(3);
+    let mut rounds = 0;
+    for millis in 1..=2_000 {
+        (0..3).for_each(|index| free(&mut world, index, B));
+        if asks_by(&mut world, millis) {
+            rounds += 1;
+            let command = world.last.clone().unwrap();
+            for (index, answer) in answers.iter().enumerate() {
+                world.answer(index, &command, answer.clone());
+            }
+        }
+        world.now = at(millis);
+    }
+    rounds
+}
+
+/// An old key blocks `a` on two nodes. Another such waiter takes and releases `b` in each round, so the two would wake each other.
+#[test]
+fn a_waiter_slows_down_if_it_keeps_getting_too_few_votes() {
+    let (old, free) = (|| held(LEFT), || Said::Done);
+    for answers in [[free(), old(), old()], [old(), old(), free()]] {
+        let rounds = rounds_beside_a_busy_key(&answers);
+        assert!((10..=30).contains(&rounds), "{rounds}");
+    }
+}
+
+/// Otherwise, waiters for `a` alone would always be faster when it is released.
+#[test]
+fn a_waiter_that_gets_no_votes_follows_each_message() {
+    let rounds = rounds_beside_a_busy_key(&[held(LEFT), held(LEFT), held(LEFT)]);
+    assert!(rounds > 1_000, "{rounds}");
+}
+
 #[test]
 fn one_key_that_is_free_is_not_enough_and_the_other_one_wakes_again() {
     let (mut world, _) = waiting(1);
