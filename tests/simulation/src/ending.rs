@@ -14,11 +14,20 @@ const RECOVERY: Duration = Duration::from_secs(2);
 /// The longest time that closing may take.
 const CLOSE: Duration = Duration::from_secs(2);
 
+/// If leases are longer than this, clients close after this time and make no last requests. So a forgotten key has not expired yet.
+const LONG: Duration = Duration::from_secs(14);
+
 impl World<'_> {
     /// The faults are over. Clients release locks that they would keep, and each key is requested once more, the first two also
     /// together.
     pub(super) fn calm_down(&mut self) -> Checked {
-        let patience = self.plan.settings.max_ttl * 3 + RECOVERY;
+        let max_ttl = self.plan.settings.max_ttl;
+        let is_long = max_ttl > LONG;
+        let patience = if is_long {
+            LONG
+        } else {
+            max_ttl * 3 + RECOVERY
+        };
         for client in 0..self.clients.len() {
             let kept = |wanted: &super::client::Wanted| {
                 (wanted.operation.finish == Finish::Keep).then_some(wanted.lock)
@@ -39,7 +48,7 @@ impl World<'_> {
         let pairs = self.plan.settings.has_pairs();
         let both = pairs.then_some((0, Some(1)));
         for (key, with) in (0..keys).map(|key| (key, None)).chain(both) {
-            if there.is_empty() {
+            if there.is_empty() || is_long {
                 break;
             }
             let operation = Operation {

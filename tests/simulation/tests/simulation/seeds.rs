@@ -332,6 +332,27 @@ fn i14_every_requested_lock_is_released() {
     });
 }
 
+/// In other runs, a forgotten key expires before its client closes.
+#[test]
+fn i14_no_key_is_left_if_leases_outlast_the_run() {
+    const LEASE: Duration = Duration::from_secs(40);
+    for profile in [Profile::Safe, Profile::Restricted] {
+        let sum = sweep(seeds(14_500_000, 2 * SEEDS), |seed| {
+            let mut plan = profile.plan(seed);
+            plan.settings.max_ttl = LEASE;
+            for operation in &mut plan.operations {
+                (operation.ttl, operation.varies_lease) = (LEASE, false);
+            }
+            // the key of a dead client would block the rest of the run
+            let is_crash = |fault: &Fault| matches!(fault.kind, FaultKind::ClientCrash { .. });
+            plan.faults.retain(|fault| !is_crash(fault));
+            plan
+        });
+        let seen = [("acquired", sum.acquired), ("connections cut", sum.cuts)];
+        assert_seen(&seen, 1);
+    }
+}
+
 #[test]
 fn i15_nodes_that_may_have_forgotten_do_not_vote() {
     for profile in [Profile::Safe, Profile::Strict] {
