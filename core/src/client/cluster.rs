@@ -31,15 +31,17 @@ impl CoreClient {
 
     /// Goes back to the seeds if the maps have long named the same primaries, and the client reaches at most half of the slots. These
     /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
+    ///
+    /// It does not while the client holds a lock, because the map of a seed that is cut off would cost that lock.
     fn find_seeds_if_stuck(&mut self, map: &SlotMap) -> NodeSet {
         let now = self.locks.cx.now;
         let reaches_most = map.gives_most_slots_to(self.ready_nodes());
         let Some(cluster) = &mut self.cluster else {
             return NodeSet::EMPTY;
         };
-        if reaches_most || map.nodes() != cluster.owners {
+        if reaches_most || map.nodes() != cluster.owners || self.locks.table.holds_lock() {
             cluster.stuck_since = None;
-        } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.refresh.longest
+        } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
             <= now
         {
             return self.find_seeds();
@@ -144,6 +146,11 @@ impl CoreClient {
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
         if is_overtaken && !is_first {
             return;
+        }
+        // a lock was granted while the client was going back to the seeds, so its own map is good
+        let is_seed = cluster.stuck_since.is_some() && !cluster.owners.contains(node);
+        if is_seed && self.locks.table.holds_lock() {
+            return self.want_slots_later();
         }
         // something has changed since the question
         let is_old = cluster.wanted || is_overtaken;

@@ -75,7 +75,7 @@ const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Locks {
     pub(crate) cx: Context,
-    table: Table,
+    pub(crate) table: Table,
     queues: KeyQueues,
     latches: Latches,
     inspections: Inspections,

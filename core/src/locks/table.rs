@@ -15,7 +15,7 @@ use crate::util::slab::{Id, Slab};
 
 /// All locks of a client, with a timer for each.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Table {
+pub(crate) struct Table {
     pub(super) entries: Slab<TableEntry>,
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
@@ -212,6 +212,12 @@ impl Table {
             }
             self.leave(entry.position);
         }
+    }
+
+    /// Whether any lock is held.
+    pub(crate) fn holds_lock(&self) -> bool {
+        let mut stages = self.entries.values().map(|entry| &entry.stage);
+        stages.any(|stage| matches!(stage, Stage::Granted(lease) if lease.is_held))
     }
 
     /// The lock that is alone with this key.

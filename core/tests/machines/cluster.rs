@@ -334,12 +334,12 @@ fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
     assert!(world.find("seed").is_some());
 }
 
-/// Lets 10 s pass. Hosts with a map accept connections and tell that map, and all other hosts are dead. Returns the hosts to which
+/// Lets time pass until 9 s. Hosts with a map accept connections and tell that map, and all other hosts are dead. Returns the hosts to which
 /// the client has tried to connect.
 fn run_with_maps(world: &mut World, map_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut tried = Vec::new();
     let host = |world: &World, node| world.client.endpoint(node).unwrap().host.to_string();
-    for millis in (10..10_000).step_by(10) {
+    for millis in (10..9_000).step_by(10) {
         world.to(millis);
         for want in world.wants() {
             let Wants::Connect(node) = want else { continue };
@@ -396,6 +396,23 @@ fn the_seeds_are_not_tried_again_while_most_slots_can_be_reached() {
     world.connect("seed");
     world.wants();
     world.tell_slots("seed", &map);
+    let tried = run_with_maps(&mut world, |host| (host == "a").then(|| World::slots(&map)));
+    assert!(tried.len() > 3 && tried.iter().all(|host| host != "seed"));
+}
+
+/// Most slots are down, but the primary of the lock still serves it.
+#[test]
+fn the_seeds_are_not_tried_again_while_a_lock_is_held() {
+    let map = [(0, 11_000, "dead"), (11_001, 16_383, "a")];
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.tell_slots("seed", &map);
+    world.connect("a");
+    world.acquire("foo", Wait::Try);
+    world.sent("a");
+    world.receive("a", DONE);
+    world.wants();
+    world.break_off("dead");
     let tried = run_with_maps(&mut world, |host| (host == "a").then(|| World::slots(&map)));
     assert!(tried.len() > 3 && tried.iter().all(|host| host != "seed"));
 }
