@@ -21,50 +21,68 @@ const MARGIN: Duration = Duration::from_millis(50);
 /// What a waiter knows about the owner before it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FormerOwner {
-    /// Nodes where another owner had the key, when they said so, and how much of the lease was left. They would have reported
-    /// its release.
-    held_on: Vec<(NodeId, Instant, Duration)>,
-    /// The most that was left of this owner's lease in any of these answers.
-    longest_left: Duration,
+    /// Nodes where another owner had the key. They would have reported its release.
+    held_on: Vec<Sighting>,
     /// Nodes that have granted the lock without such a report.
     deleted_on: NodeSet,
     /// The former owner has noticed the loss by then.
     notices_by: Instant,
 }
 
+/// The last answer of a node that another owner has the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Sighting {
+    node: NodeId,
+    at: Instant,
+    /// How much of the lease was left.
+    left: Duration,
+    /// How much was left when the waiter first saw this end of the lease.
+    first_left: Duration,
+}
+
 impl FormerOwner {
     pub(crate) const NONE: Self = Self {
         held_on: Vec::new(),
-        longest_left: Duration::ZERO,
         deleted_on: NodeSet::EMPTY,
         notices_by: Instant::ORIGIN,
     };
 
     /// Another owner has the key on this node, and the node will report its release.
     pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
-        self.longest_left = self.lease().map_or(left, |lease| lease.max(left));
+        // a later end comes from a renewal, or from a new owner
+        let is_same = |it: &Sighting| now + left <= it.at + it.left + MARGIN;
+        let earlier = self.sighting(node).filter(is_same);
         self.forget(node.into());
-        self.held_on.push((node, now, left));
+        self.held_on.push(Sighting {
+            node,
+            at: now,
+            left,
+            first_left: earlier.map_or(left, |it| it.first_left),
+        });
         self.deleted_on.remove(node);
     }
 
     /// The owner's lease is at least this long. `None` if no owner is known.
     pub(crate) fn lease(&self) -> Option<Duration> {
-        (!self.held_on.is_empty()).then_some(self.longest_left)
+        self.held_on.iter().map(|it| it.first_left).min()
+    }
+
+    fn sighting(&self, node: NodeId) -> Option<Sighting> {
+        self.held_on.iter().find(|it| it.node == node).copied()
     }
 
     /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.
     ///
     /// A key that was found deleted stays so, because the message may be about our own release of a lost round.
     pub(crate) fn forget(&mut self, nodes: NodeSet) {
-        self.held_on.retain(|(node, ..)| !nodes.contains(*node));
+        self.held_on.retain(|it| !nodes.contains(it.node));
     }
 
     /// A node has granted the lock, in a round that may still be lost.
     pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId) {
         // Where the lease has ended, there is no release to report. The server's clock may be faster than ours.
-        if let Some(&(_, said, left)) = self.held_on.iter().find(|(it, ..)| *it == node)
-            && said + left * 15 / 16 > now
+        if let Some(Sighting { at, left, .. }) = self.sighting(node)
+            && at + left * 15 / 16 > now
         {
             self.deleted_on.insert(node);
             self.notices_by = self.notices_by.max(now + next_renewal_within(left));

@@ -792,6 +792,31 @@ fn the_holder_of_a_deleted_key_is_told_first_if_the_waiter_has_another_lease() {
     }
 }
 
+/// The waiter has seen the long lease of a dead holder, and another client was faster when that lease ended.
+#[test]
+fn a_waiter_does_not_take_the_lease_of_a_former_holder_for_that_of_the_next() {
+    let is_told_first = |seed| {
+        let lease = Duration::from_secs(3);
+        let world = Hosts::new(3, seed);
+        let [dead, holder, waiter] = [(); 3].map(|()| world.builder().build().unwrap());
+        world.clone().run(async move {
+            let _first = holder.lock("other").acquire().await.unwrap();
+            dead.lock("key").acquire().await.unwrap().detach().unwrap();
+            let waiter = world.spawn(waiter.lock("key").acquire());
+            let request = holder.lock("key").ttl(lease);
+            let guard = request.acquire_within(lease * 4).await.ok()?;
+            world.sleep(lease + world.random(lease * 2)).await;
+            (0..3).for_each(|node| world.delete(node, "key"));
+            Some(waiter.await.is_ok() && !guard.is_held())
+        })
+    };
+    let results: Vec<bool> = (0..200).filter_map(is_told_first).collect();
+    assert!(
+        results.len() > 50 && !results.contains(&false),
+        "{results:?}"
+    );
+}
+
 /// Otherwise the tests of this file would depend on the load of the machine.
 #[test]
 fn real_time_does_not_pass_in_a_simulated_world() {
