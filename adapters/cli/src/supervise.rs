@@ -1,5 +1,7 @@
 //! Runs the command while the lock is held. Sends each new deadline to the [`keeper`](crate::keeper), and passes signals on.
 
+use core::cell::Cell;
+use core::convert::Infallible;
 use core::pin::pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -98,8 +100,7 @@ impl Supervisor {
         let rule = DeadlineRule { ttl, kill_after };
         // If the lock is lost already, the keeper gets a deadline that is over, and does not start the command.
         let now = Moment::now();
-        let mut told = deadline(guard, rule).unwrap_or(rule.lost(now, now));
-        let program = args.command.first().cloned().unwrap_or_default();
+        let told = deadline(guard, rule).unwrap_or(rule.lost(now, now));
         let job = Assignment {
             command: args.command.clone(),
             variables,
@@ -109,17 +110,33 @@ impl Supervisor {
             deadline: told,
         };
         self.keeper.tell(&ToKeeper::Start(job)).await;
+        let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
+        // two futures, because the orders for a keeper that does not run may fill its socket
+        tokio::select! {
+            biased;
+            ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
+            never = kill_if_late(guard, rule, kill, &has_killed) => match never {},
+        }
+    }
+
+    /// Tells the keeper of renewals, signals and a loss, until it reports the end. It was last `told` this deadline.
+    async fn follow(
+        &mut self,
+        args: &RunArgs,
+        guard: &MultiGuard,
+        report: &Report,
+        (rule, mut told): (DeadlineRule, Deadline),
+        has_killed: &Cell<bool>,
+    ) -> Result<Ended, Failed> {
+        let program = args.command.first().cloned().unwrap_or_default();
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
-        let mut killed_at: Option<Moment> = None;
         loop {
-            // repeats the kill, because a process may have just started another one
-            let kill_at = killed_at.unwrap_or(told.kill).after(KEEPER_IS_LATE);
             tokio::select! {
                 biased;
                 news = self.keeper.news() => match news {
                     Some(FromKeeper::Ended(mut ended)) => {
-                        if killed_at.is_some() && ended.ending != Some(Ending::Suspended) {
+                        if has_killed.get() && ended.ending != Some(Ending::Suspended) {
                             ended.ending = Some(Ending::Deadline);
                         }
                         let held = Ended::Held(ExitStatus::from_raw(ended.status));
@@ -151,13 +168,8 @@ impl Supervisor {
                     let until = part.told.valid_until.min(guard.valid_until());
                     let now = Moment::now();
                     let left = until.saturating_duration_since(Instant::now());
-                    told = rule.lost(now, now.after(left));
-                    self.keeper.tell(&ToKeeper::Deadline(told)).await;
+                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.after(left)))).await;
                     lost = Some(part);
-                }
-                () = after_news(kill_at) => {
-                    self.keeper.kill_in_its_place();
-                    killed_at = Some(Moment::now());
                 }
                 () = tokio::time::sleep(rule.refresh()) => {}
             }
@@ -172,11 +184,37 @@ impl Supervisor {
     }
 }
 
-/// Waits until this time, and then lets the event loop look at its sockets. If this process was stopped, timers fire first,
-/// although the keeper may have reported long ago.
-async fn after_news(at: Moment) {
-    tokio::time::sleep(at.since(Moment::now())).await;
+/// Calls `kill` if the keeper has not reported the end of the command soon after the time for `SIGKILL`.
+async fn kill_if_late(
+    guard: &MultiGuard,
+    rule: DeadlineRule,
+    kill: impl Fn(),
+    has_killed: &Cell<bool>,
+) -> Infallible {
+    let mut lost_at = None;
+    loop {
+        let now = Moment::now();
+        let until = now.after(
+            guard
+                .valid_until()
+                .saturating_duration_since(Instant::now()),
+        );
+        lost_at = lost_at.or((!guard.is_held()).then_some(now));
+        let due = lost_at.map_or(rule.held(until), |at| rule.lost(at, until));
+        let left = due.kill.after(KEEPER_IS_LATE).since(now);
+        if left.is_zero() {
+            break;
+        }
+        tokio::time::sleep(left.min(rule.refresh())).await;
+    }
+    // If this process was stopped, timers fire before the event loop has seen that the keeper has reported.
     tokio::task::yield_now().await;
+    has_killed.set(true);
+    // a process may have just started another one
+    loop {
+        kill();
+        tokio::time::sleep(KEEPER_IS_LATE).await;
+    }
 }
 
 /// The current deadline of the command; `None` if the lock is lost.

@@ -142,11 +142,15 @@ impl Keeper {
         }
     }
 
-    /// Kills the processes of the command, because the keeper has not done so in time. The keeper stays, to report their end.
-    pub(crate) fn kill_in_its_place(&self) {
-        let mut processes = tree::descendants_without(&self.inherited);
-        processes.retain(|pid| Some(*pid) != self.pid);
-        tree::kill_all(processes, None);
+    /// Returns a function that kills the processes of the command, in case the keeper does not. It leaves the keeper alive, to
+    /// report their end.
+    pub(crate) fn killer(&self) -> impl Fn() + use<> {
+        let keeper = self.pid;
+        move || {
+            let mut processes = tree::descendants_through(|child| Some(child) == keeper);
+            processes.retain(|pid| Some(*pid) != keeper);
+            tree::kill_all(processes, None);
+        }
     }
 
     /// Kills the processes of the command after the keeper was killed. Reports the first one that belongs to another user.
@@ -154,7 +158,7 @@ impl Keeper {
         let mut is_reported = false;
         loop {
             self.tend_children();
-            let left = tree::descendants_without(&self.inherited);
+            let left = tree::descendants_through(|child| !self.inherited.contains(&child));
             if left.is_empty() {
                 return;
             }

@@ -145,7 +145,7 @@ impl ProcessTree {
             }
             Some(_) if !ADOPTS => self.signal_command(signal),
             job => {
-                for pid in descendants_without(witness.as_slice()) {
+                for pid in descendants_through(|child| Some(child) != witness) {
                     if job.is_none() || getpgid(Some(pid)).ok() == job {
                         let _ = kill_process(pid, signal);
                     }
@@ -204,23 +204,23 @@ pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
 
 /// All descendants of this process, parents first. Processes that start or end during the call may be missing.
 pub(super) fn descendants() -> Vec<Pid> {
-    descendants_without(&[])
+    descendants_through(|_| true)
 }
 
-/// Like [`descendants`], but leaves out the processes in `spared` and their descendants.
-pub(super) fn descendants_without(spared: &[Pid]) -> Vec<Pid> {
+/// The children of this process that `is_wanted` accepts, and their descendants.
+pub(super) fn descendants_through(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     // only some kernels list children (`CONFIG_PROC_CHILDREN`)
     if fs::exists("/proc/thread-self/children").unwrap_or(false) {
-        walk(spared, children)
+        walk(is_wanted, children)
     } else {
-        descendants_by_parent(spared)
+        descendants_by_parent(is_wanted)
     }
 }
 
-/// The children of this process that are not in `spared`, their children, and so on.
-fn walk(spared: &[Pid], children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
+/// The children of this process that `is_wanted` accepts, their children, and so on.
+fn walk(is_wanted: impl Fn(Pid) -> bool, children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
     let mut found = children(getpid());
-    found.retain(|pid| !spared.contains(pid));
+    found.retain(|pid| is_wanted(*pid));
     let mut next = 0;
     while let Some(&parent) = found.get(next) {
         found.extend(children(parent));
@@ -242,8 +242,8 @@ fn children(of: Pid) -> Vec<Pid> {
     numbers.filter_map(Pid::from_raw).collect()
 }
 
-/// Like [`descendants_without`], but reads the parent of every process of the machine.
-fn descendants_by_parent(spared: &[Pid]) -> Vec<Pid> {
+/// Like [`descendants_through`], but reads the parent of every process of the machine.
+fn descendants_by_parent(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut by_parent: HashMap<Pid, Vec<Pid>> = HashMap::new();
@@ -253,7 +253,7 @@ fn descendants_by_parent(spared: &[Pid]) -> Vec<Pid> {
         }
     }
     let children = |pid| by_parent.get(&pid).cloned().unwrap_or_default();
-    walk(spared, children)
+    walk(is_wanted, children)
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.
@@ -313,7 +313,7 @@ mod tests {
         output.read_line(&mut line).unwrap();
         let step = Pid::from_raw(line.trim().parse().unwrap()).unwrap();
         let expected = [Pid::from_child(&shell), step];
-        for mut found in [descendants(), descendants_by_parent(&[])] {
+        for mut found in [descendants(), descendants_by_parent(|_| true)] {
             found.retain(|pid| expected.contains(pid));
             assert_eq!(found, expected);
         }

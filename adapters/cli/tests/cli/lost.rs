@@ -11,7 +11,7 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::proxy::Proxy;
 use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::turn;
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::{
     Marks, Running, lives, pttl, run_on, run_script, through, wait_for_death, wait_for_key,
@@ -111,14 +111,24 @@ fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let script = format!("echo $PPID > keeper; {STUBBORN}");
-    let (running, pid) = start(&fleet, &marks, "3s", "0s", &script);
+    // a child from before `quorlock` leaves an orphan, which does not belong to the command
+    let orphan =
+        "(sleep 0.5; setsid sh -c 'echo $$ > orphan; exec sleep 15' > log 2>&1 &) & exec \"$@\"";
+    let command = run_on(&fleet.urls(), &["--ttl", "3s", "key", "sh", "-c", &script]);
+    let mut command = through(&["sh", "-c", orphan, "sh"], &command);
+    command.current_dir(marks.directory());
+    let (running, pid) = (Running::start(command), marks.pid("pid"));
     let keeper = nix::unistd::Pid::from_raw(marks.pid("keeper").as_raw_pid());
     if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
         return println!("LEFT OUT: this user may not trace a process: {error}");
     }
     ptrace::interrupt(keeper).unwrap();
     waitpid(keeper, None).unwrap();
-    thread::sleep(Duration::from_secs(3));
+    // the keeper reads no orders, so these signals fill its socket
+    for _ in 0..500 {
+        running.signal(Signal::WINCH);
+        thread::sleep(Duration::from_millis(8));
+    }
     assert!(lives(pid), "the lock is still renewed");
     let lease = fresh_lease(&fleet, "key", Duration::from_secs(3));
     fleet[0].pause();
@@ -127,6 +137,9 @@ fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
     ptrace::detach(keeper, None).unwrap();
     assert!(!has_outlived);
     assert_eq!(running.finish().code(), 74);
+    let orphan = marks.pid("orphan");
+    assert!(lives(orphan));
+    kill_process(orphan, Signal::KILL).unwrap();
 }
 
 /// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
