@@ -6,6 +6,7 @@
 )]
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -179,31 +180,37 @@ fn without_key(run: clap::Command) -> clap::Command {
         .mut_arg("command", |command| command.allow_hyphen_values(false))
 }
 
-/// Adds the name of the environment variable to an error about its value.
+/// Names the environment variables that may have caused an error.
 fn name_variable(
     mut error: clap::Error,
     command: &clap::Command,
     line: &[OsString],
 ) -> clap::Error {
-    let Some(ContextValue::String(usage)) = error.get(ContextKind::InvalidArg) else {
-        return error;
+    let is_about_several = matches!(
+        error.kind(),
+        ErrorKind::ArgumentConflict | ErrorKind::MissingRequiredArgument
+    );
+    let text = error.to_string();
+    let blamed = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    // an error about several options names them in its text or in its line of usage
+    let blamed = if is_about_several { Some(text) } else { blamed };
+    let tip = |arg: &Arg| {
+        let (option, variable) = (format!("--{}", arg.get_long()?), arg.get_env()?);
+        let mut words = blamed.as_ref()?.split([' ', '\'', '\n']);
+        let is_given = line
+            .iter()
+            .any(|it| it.as_bytes().starts_with(option.as_bytes()));
+        let is_set = !is_given && env::var_os(variable).is_some();
+        let tip = format!("{option} comes from the variable {}", variable.display());
+        (is_set && words.any(|word| word == option)).then_some(tip)
     };
-    let option = usage.split(' ').next().unwrap_or_default();
-    let given = |word: &OsString| word.as_bytes().starts_with(option.as_bytes());
-    if option.is_empty() || line.iter().any(given) {
-        return error;
-    }
-    let mut options = command
+    let options = command
         .get_subcommands()
         .flat_map(clap::Command::get_arguments);
-    let named = |arg: &&Arg| {
-        arg.get_long()
-            .is_some_and(|long| option == format!("--{long}"))
-    };
-    if let Some(variable) = options.find(named).and_then(Arg::get_env) {
-        let tip = format!("the value comes from the variable {}", variable.display());
-        let tips = ContextValue::StyledStrs(vec![StyledStr::from(tip)]);
-        error.insert(ContextKind::Suggested, tips);
+    let tips: BTreeSet<String> = options.filter_map(tip).collect();
+    if !tips.is_empty() {
+        let tips = tips.into_iter().map(StyledStr::from).collect();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error
 }

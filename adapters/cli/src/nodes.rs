@@ -265,10 +265,15 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
 
 /// The shards, if there are any. The command line takes precedence over the environment.
 fn shards(args: &NodeArgs) -> Result<Vec<NodeGroup>, Failed> {
-    if !args.nodes.is_empty() || args.cluster {
+    if !args.nodes.is_empty() || args.cluster && !variable(NODES)?.is_empty() {
         return Ok(Vec::new());
     }
     let shards = parse_shards(&args.shards)?;
+    if args.cluster && !shards.is_empty() {
+        return Err(Failed::usage(format_args!(
+            "a cluster has no shards: unset {SHARDS}, or leave out --cluster and QUORLOCK_CLUSTER"
+        )));
+    }
     if !shards.is_empty() && args.shards.is_empty() && !variable(NODES)?.is_empty() {
         return Err(Failed::usage(format_args!(
             "{NODES} and {SHARDS} are both set: unset one of them"

@@ -16,8 +16,8 @@ pub enum OtherServer {
     /// A server that does not belong to a cluster, for a client of a cluster. Clients would lock on different servers.
     /// Contains its answer to `CLUSTER SLOTS`.
     #[error(
-        "the server refuses CLUSTER SLOTS ({0}): if it does not belong to a Redis Cluster, leave out --cluster, or set \
-         `nodes` instead of `cluster`"
+        "the server refuses CLUSTER SLOTS ({0}): if it does not belong to a Redis Cluster, leave out --cluster and \
+         QUORLOCK_CLUSTER, or set `nodes` instead of `cluster`"
     )]
     NoCluster(Box<str>),
     /// Redis Sentinel. It knows where a primary is, and grants no locks itself.

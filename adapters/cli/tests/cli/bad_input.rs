@@ -284,6 +284,14 @@ fn options_about_the_servers_have_variables() {
     let replicas = [("QUORLOCK_REPLICAS", "1"), ("QUORLOCK_REPLICA_FSYNC", "1")];
     assert!(run(&replicas).stderr.contains("WAITAOF"));
     assert_eq!(run(&[("QUORLOCK_REPLICA_TIMEOUT", "soon")]).code(), 64);
+    let mut embedded = quorlock();
+    embedded.env("QUORLOCK_CLUSTER", "1");
+    embedded.args(["run", "--embedded", "1", "key", "true"]);
+    assert!(
+        outcome(embedded)
+            .stderr
+            .contains("variable QUORLOCK_CLUSTER")
+    );
     // the flag would need --replicas
     assert_eq!(run(&[("QUORLOCK_REPLICA_FSYNC", "0")]).code(), 0);
     Connection::to(&fleet[0]).call(&["CONFIG", "SET", "maxmemory", "1gb"]);
@@ -306,6 +314,11 @@ fn a_wrong_variable_is_named() {
             "QUORLOCK_REPLICAS",
             "0",
             ["1..=255", "variable QUORLOCK_REPLICAS"],
+        ),
+        (
+            "QUORLOCK_REPLICA_TIMEOUT",
+            "1s",
+            ["--replicas", "variable QUORLOCK_REPLICA_TIMEOUT"],
         ),
         // the list cuts a password in two, and the error must not show any part of it
         (
