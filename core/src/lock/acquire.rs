@@ -674,8 +674,11 @@ impl Acquisition {
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
         // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
         let adopts = self.request.adopts.is_some();
+        // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`.
+        let replication = cx.config.replication;
+        let may_be_granted = replication.is_some_and(|it| cx.now < round.started + it.timeout * 2);
         let late = match &self.history {
-            _ if is_patient && adopts => NodeSet::EMPTY,
+            _ if may_be_granted || is_patient && adopts => NodeSet::EMPTY,
             // a single try has no later round, and an old key on a minority of the nodes must not make it fail
             Some(it)
                 if is_patient

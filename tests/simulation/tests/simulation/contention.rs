@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use quorlock_core::{Fairness, RestartCheck, Timing};
+use quorlock_core::{Fairness, Replication, RestartCheck, Timing};
 use quorlock_simulation::plan::{
     Clock, Distance, Ending, Fault, FaultKind, Finish, Network, Operation, Plan, Replicas,
     Settings, Weather,
@@ -141,6 +141,48 @@ fn i06_frozen_and_slow_nodes_do_not_set_the_pace_of_contended_locks() {
 fn i06_frozen_and_slow_nodes_do_not_set_the_pace_of_queues() {
     // the queue on a slow node names waiters that have already been served
     check_progress(Fairness::QUEUE, 30);
+}
+
+/// A refusal comes at once, but a grant waits for the replicas. A client must not take the node that grants for a late one.
+#[test]
+fn i06_a_split_vote_ends_although_replicas_confirm_slowly() {
+    const CLIENTS: usize = 5;
+    let is_granted = |seed| {
+        let (lag, lease) = (ms(400), Duration::from_secs(10));
+        let mut plan = plan(seed, CLIENTS, 3);
+        plan.settings.replication = Some(Replication {
+            timeout: lag * 2 + ms(10),
+            ..Replication::new(1)
+        });
+        plan.settings.max_ttl = lease;
+        plan.replicas = Replicas { each: 1, lag };
+        // time for eight of the slowest rounds
+        plan.ending = Ending::Stop {
+            at: BEGIN + lag * 16,
+        };
+        let wants = |client| Operation {
+            ttl: lease,
+            patience: Some(lease),
+            ..Operation::new(client, BEGIN)
+        };
+        plan.operations = (0..CLIENTS).map(wants).collect();
+        // each client is near to another node, so that votes are split
+        let near = (0..CLIENTS).map(|client| Distance {
+            client,
+            node: client % 3,
+            to_node: WAY / 4,
+            to_client: WAY / 4,
+        });
+        plan.network = Network::Fixed {
+            delay: WAY,
+            except: near.collect(),
+        };
+        let outcome = run(&plan);
+        assert_eq!(outcome.violation, None);
+        outcome.tally.acquired > 0
+    };
+    let stuck: Vec<u64> = (0..200).filter(|seed| !is_granted(*seed)).collect();
+    assert_eq!(stuck, [0; 0]);
 }
 
 /// Clients at different places try once at about the same time, over links of 1 to 5 ms.
