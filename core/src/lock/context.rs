@@ -12,7 +12,7 @@ use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
-use crate::event::Event;
+use crate::event::{Event, NodeChange};
 use crate::keys::Keys;
 use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -23,7 +23,7 @@ use crate::util::random::Random;
 use crate::util::slab::{Id, Slab};
 use crate::wire::command::Command;
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
-use crate::wire::server_error::ServerError;
+use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// The longest head start for other clients, in rounds.
 const HEAD_START: u32 = 2 * MAX_RIVALS;
@@ -137,6 +137,22 @@ impl Context {
     pub(crate) fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(node);
         self.retarget_releases();
+    }
+
+    /// Tells the caller if a node of a quorum begins or stops to refuse locks. The results of requests do not show that, as long as
+    /// the other nodes grant them.
+    pub(crate) fn watch_refusals(&mut self, node: NodeId, error: Option<&ServerError>) {
+        let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
+        let is_vote = error.is_none_or(|it| it.kind() != ErrorKind::NoScript);
+        if has_other_voters && is_vote && self.nodes.note_vote(self.now, node, error) {
+            let problem = self.nodes.problem(node, self.now);
+            let warning = self.nodes.warning(&self.config, node);
+            self.emit(Event::Node(NodeChange {
+                node,
+                problem,
+                warning,
+            }));
+        }
     }
 
     pub(crate) fn send(&mut self, command: Command) {

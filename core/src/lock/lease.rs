@@ -449,18 +449,24 @@ impl Lease {
         self.settle_renewal(cx);
     }
 
-    /// Waits, because the nodes of this group have no room for another renewal. When one of them answers, the most urgent lock
-    /// goes on.
-    pub(crate) fn wait_to_renew(&mut self, cx: &mut Context, group: Group) {
-        self.renew_at = Instant::NEVER;
-        cx.renewals
-            .waiting
-            .wait(self.id.index(), group, self.lost_at);
+    /// Renews the lease now, and returns true. But if the nodes have no room for another renewal, it waits: when one of them
+    /// answers, the most urgent lock goes on. The client has this many `locks`.
+    pub(crate) fn renew_in_turn(&mut self, cx: &mut Context, locks: usize) -> bool {
+        let group = cx.group(&self.keys, cx.nodes.connected);
+        let has_room = cx.renewals.have_room(group, locks);
+        if has_room {
+            self.renew_or_retry(cx);
+        } else {
+            self.renew_at = Instant::NEVER;
+            let waiting = &mut cx.renewals.waiting;
+            waiting.wait(self.id.index(), group, self.lost_at);
+        }
+        has_room
     }
 
     /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of
     /// the others still count.
-    pub(crate) fn renew_or_retry(&mut self, cx: &mut Context) {
+    fn renew_or_retry(&mut self, cx: &mut Context) {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
         let group = cx.group(&self.keys, connected);

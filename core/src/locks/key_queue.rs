@@ -177,6 +177,15 @@ impl KeyQueues {
         })
     }
 
+    /// A new lock asks right behind the release of its keys. No other client can get them in between, so this client would never
+    /// have to wait, and never learn of its rivals.
+    pub(super) fn assume_rivals(&mut self, locks: &mut Table, keys: &Keys) {
+        let queue = self.find_or_add(locks, &queue_name(keys));
+        if let Some(queue) = self.get_mut(queue) {
+            queue.has_rivals = true;
+        }
+    }
+
     /// Adds a lock to the end of a queue, and returns its place.
     pub(super) fn push(&mut self, queue: Id, lock: Id) -> u64 {
         self.order += 1;

@@ -147,7 +147,7 @@ impl Locks {
             return Err(RequestError::TooManyLocks { limit });
         }
         if self.cx.is_releasing(&request.keys) {
-            self.assume_rivals(&request.keys);
+            self.queues.assume_rivals(&mut self.table, &request.keys);
         }
         let has_queue = self.queues.by_key.contains_key(request.keys.first());
         let (id, is_alone) = self.table.insert(request, has_queue, &self.cx);
@@ -427,7 +427,8 @@ impl Locks {
         }
         while let Some(id) = self.table.entries.pop_due(now) {
             if self.holding(id, Lease::expire).is_some() {
-                self.renew_in_turn(id);
+                let locks = self.table.entries.len();
+                self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks));
             } else {
                 self.acquiring(id, Acquisition::on_timeout);
             }
@@ -546,12 +547,12 @@ impl Locks {
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
                 if let Some(error) = error.server() {
-                    self.watch_refusals(node, Some(error));
+                    self.cx.watch_refusals(node, Some(error));
                 }
             }
             RoundAnswer::Count(Ok(_)) | RoundAnswer::Script(Ok(_)) | RoundAnswer::Set(Ok(_)) => {
                 if self.cx.nodes.refusing.contains(node) {
-                    self.watch_refusals(node, None);
+                    self.cx.watch_refusals(node, None);
                 }
             }
         }
@@ -572,7 +573,11 @@ impl Locks {
     fn follow_up(&mut self, id: Id, next: Next) {
         match next {
             Next::Failed => self.on_failed(id),
-            Next::FailQueued(reason) => self.fail_queued(id, reason),
+            Next::FailQueued(reason) => {
+                let others = (&self.table, &self.latches);
+                self.queues.report_failure(others, &mut self.cx, id, reason);
+                self.on_failed(id);
+            }
             Next::Granted(validity) => {
                 self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 if let Some((queue, contention)) = self.table.grant(id, &mut self.cx, validity) {
@@ -659,28 +664,14 @@ impl Locks {
         free
     }
 
-    /// Renews a lease now, or when the nodes have answered other renewals. Returns false if it has to wait.
-    fn renew_in_turn(&mut self, id: Id) -> bool {
-        let Some(lease) = self.table.get(id).lease else {
-            return true;
-        };
-        let group = self.cx.group(&lease.keys, self.cx.nodes.connected);
-        let has_room = self.cx.renewals.have_room(group, self.table.entries.len());
-        if has_room {
-            self.holding(id, Lease::renew_or_retry);
-        } else {
-            self.holding(id, |lease, cx| lease.wait_to_renew(cx, group));
-        }
-        has_room
-    }
-
     /// A node has answered a renewal, or its connection has ended. Now other renewals can be sent.
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
         let has_node = |group: Group| group.voters.contains(node);
         while let Some(place) = self.cx.renewals.waiting.next(has_node) {
+            let locks = self.table.entries.len();
             if let Some(id) = self.table.entries.id_at(place)
-                && !self.renew_in_turn(id)
+                && self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks)) == Some(false)
             {
                 return;
             }

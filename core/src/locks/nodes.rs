@@ -17,7 +17,6 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operation};
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
-use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// The time between the early renewals of two locks, so that not all of them act at once.
 const RENEWAL_SPACING: Duration = Duration::from_micros(100);
@@ -85,23 +84,6 @@ impl Locks {
             }
             self.holding(id, |lease, cx| lease.on_voter_back(cx, node));
             self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
-        }
-    }
-
-    /// Tells the caller if a node of a quorum begins or stops to refuse locks. The results of requests do not show that, as long as
-    /// the other nodes grant them.
-    pub(super) fn watch_refusals(&mut self, node: NodeId, error: Option<&ServerError>) {
-        let cx = &mut self.cx;
-        let has_other_voters = !cx.topology.is_cluster() && cx.nodes.members.len() > 1;
-        let is_vote = error.is_none_or(|it| it.kind() != ErrorKind::NoScript);
-        if has_other_voters && is_vote && cx.nodes.note_vote(cx.now, node, error) {
-            let problem = cx.nodes.problem(node, cx.now);
-            let warning = cx.nodes.warning(&cx.config, node);
-            cx.emit(Event::Node(NodeChange {
-                node,
-                problem,
-                warning,
-            }));
         }
     }
 

@@ -1,24 +1,17 @@
 //! Lets the locks of one client take turns on a key.
 
 use super::Locks;
-use super::key_queue::queue_name;
+use super::key_queue::{KeyQueues, queue_name};
+use super::latches::Latches;
+use super::table::Table;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
-use crate::keys::Keys;
 use crate::lock::acquire::{Acquisition, State};
+use crate::lock::context::Context;
 use crate::lock::release::PendingRelease;
 use crate::time::Instant;
 use crate::util::slab::Id;
 
 impl Locks {
-    /// A new lock asks right behind the release of its keys. No other client can get them in between, so this client would never
-    /// have to wait, and never learn of its rivals.
-    pub(super) fn assume_rivals(&mut self, keys: &Keys) {
-        let queue = self.queues.find_or_add(&mut self.table, &queue_name(keys));
-        if let Some(queue) = self.queues.get_mut(queue) {
-            queue.has_rivals = true;
-        }
-    }
-
     /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same keys. A single try
     /// never waits, and asks the nodes on its own.
     pub(super) fn join_queue(&mut self, id: Id) {
@@ -117,31 +110,39 @@ impl Locks {
         queue.advance(&mut self.table);
         self.acquiring(next, |lock, cx| lock.take_over(cx, release));
     }
+}
 
-    /// Fails a lock that never had a round. Without a `reason`, reports what holds up the lock, or the front of its queue.
-    pub(super) fn fail_queued(&mut self, id: Id, reason: Option<AcquireFailure>) {
-        let found = self.table.get(id);
+impl KeyQueues {
+    /// Reports the failure of a lock that never had a round. Without a `reason`, reports what holds up the lock, or the front of
+    /// its queue.
+    pub(super) fn report_failure(
+        &self,
+        (locks, latches): (&Table, &Latches),
+        cx: &mut Context,
+        id: Id,
+        reason: Option<AcquireFailure>,
+    ) {
+        let found = locks.get(id);
         let Some(lock) = found.acquisition else {
             return;
         };
-        let front = found.queue.and_then(|queue| self.queues.get(queue)?.front);
+        let front = found.queue.and_then(|queue| self.get(queue)?.front);
         let front = front.unwrap_or(id);
-        let blocker = self.latches.blocker(&self.table, front);
+        let blocker = latches.blocker(locks, front);
         let blocker = blocker.filter(|_| lock.needs_latches());
-        let front = self.table.get(blocker.map_or(front, |(_, other)| *other));
-        let holder = front.lease.map(|it| it.obstacles(self.cx.now));
+        let front = locks.get(blocker.map_or(front, |(_, other)| *other));
+        let holder = front.lease.map(|it| it.obstacles(cx.now));
         // a lock that got no turn knows more than a front that has just begun
         let asker = front
             .acquisition
             .filter(|it| it.has_lost_round() || !lock.has_lost_round());
-        let (known, problems) = holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(&self.cx));
+        let (known, problems) = holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
         let failed = AcquireFailed {
             lock: LockId(id),
             user_data: lock.request.user_data,
             reason: reason.or(known).unwrap_or(AcquireFailure::Deadline),
             problems,
         };
-        self.cx.emit(Event::AcquireFailed(failed));
-        self.on_failed(id);
+        cx.emit(Event::AcquireFailed(failed));
     }
 }

@@ -466,6 +466,35 @@ fn files_do_not_import_each_other() {
     }
 }
 
+/// The set of locks once had 25 fields and 141 methods in 16 files.
+#[test]
+fn no_type_conducts_everything() {
+    for package in ["core", "adapters/driver", "adapters/cli"] {
+        let mut files: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (module, code) in modules(&root().join(package)) {
+            for line in code.lines().filter(|line| line.starts_with("impl")) {
+                let line = line.trim_end_matches(['{', '}', ' ']);
+                let name = line.rsplit(' ').next().unwrap().split('<').next().unwrap();
+                let of_type = files.entry(name.to_owned()).or_default();
+                of_type.insert(module.clone());
+            }
+        }
+        files.retain(|_, files| files.len() > 3);
+        assert!(files.is_empty(), "{files:?}");
+    }
+    let core: String = modules(&root().join("core")).into_values().collect();
+    let blocks = |start| {
+        let after = core.split(start).skip(1);
+        after.map(|it| it.split("\n}\n").next().unwrap())
+    };
+    let fields = blocks("\npub struct Locks {").flat_map(str::lines);
+    assert!((1..=10).contains(&fields.filter(|it| it.ends_with(',')).count()));
+    let functions = blocks("\nimpl Locks {").flat_map(|it| it.split(" fn ").skip(1));
+    let methods = functions.filter(|it| it.split('{').next().unwrap().contains("self"));
+    let methods = methods.count();
+    assert!((1..=40).contains(&methods), "{methods} methods");
+}
+
 #[test]
 fn each_type_has_a_name_of_its_own() {
     let mut types: BTreeMap<String, usize> = BTreeMap::new();
