@@ -32,7 +32,7 @@ impl CoreClient {
     /// Goes back to the seeds if the maps have long named the same primaries, and the client reaches at most half of the slots. These
     /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
     ///
-    /// It does not while the client holds a lock, because the map of a seed that is cut off would cost that lock.
+    /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
     fn find_seeds_if_stuck(&mut self, map: &SlotMap) -> NodeSet {
         let now = self.locks.cx.now;
         let reaches_most = map.gives_most_slots_to(self.ready_nodes());
@@ -44,7 +44,11 @@ impl CoreClient {
         } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
             <= now
         {
-            return self.find_seeds();
+            let seeds = self.find_seeds();
+            if let Some(cluster) = &mut self.cluster {
+                cluster.doubtful = seeds.difference(cluster.owners);
+            }
+            return seeds;
         }
         NodeSet::EMPTY
     }
@@ -138,6 +142,7 @@ impl CoreClient {
 
     /// A node has answered the question for the slots; `ranges` is empty if the answer has no map.
     pub(super) fn on_slots(&mut self, node: NodeId, ranges: Vec<SlotRange>) {
+        let ready = self.ready_nodes();
         let Some(cluster) = &mut self.cluster else {
             return;
         };
@@ -147,9 +152,10 @@ impl CoreClient {
         if is_overtaken && !is_first {
             return;
         }
-        // a lock was granted while the client was going back to the seeds, so its own map is good
-        let is_seed = cluster.stuck_since.is_some() && !cluster.owners.contains(node);
-        if is_seed && self.locks.table.holds_lock() {
+        // a seed may be cut off, so the primaries decide as long as they serve a lock
+        let is_doubtful = cluster.doubtful.difference(cluster.owners).contains(node);
+        let reaches_primary = !cluster.owners.intersection(ready).is_empty();
+        if is_doubtful && reaches_primary && self.locks.table.holds_lock() {
             return self.want_slots_later();
         }
         // something has changed since the question
@@ -246,6 +252,9 @@ impl CoreClient {
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));
             self.drop_requests(node, unanswered);
             self.locks.cx.remove_node(node);
+            if let Some(cluster) = &mut self.cluster {
+                cluster.doubtful.remove(node);
+            }
         }
         all
     }

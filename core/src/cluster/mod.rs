@@ -40,6 +40,8 @@ pub(crate) struct Cluster {
     pub(crate) attempts: u32,
     /// Since when the maps have named the same primaries, while the client has reached at most half of the slots.
     pub(crate) stuck_since: Option<Instant>,
+    /// The seeds without slots that the client has gone back to for that reason.
+    pub(crate) doubtful: NodeSet,
 }
 
 impl Cluster {
@@ -54,6 +56,7 @@ impl Cluster {
             wanted: false,
             attempts: 0,
             stuck_since: None,
+            doubtful: NodeSet::EMPTY,
         }
     }
 

@@ -417,6 +417,30 @@ fn the_seeds_are_not_tried_again_while_a_lock_is_held() {
     assert!(tried.len() > 3 && tried.iter().all(|host| host != "seed"));
 }
 
+/// The lock is granted after the client has gone back to its seed, which is cut off.
+#[test]
+fn the_map_of_a_seed_does_not_replace_that_of_a_primary_with_a_lock() {
+    let map = [(0, 11_000, "dead"), (11_001, 16_383, "a")];
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.wants();
+    world.tell_slots("seed", &map);
+    run_with_maps(&mut world, |host| {
+        (host != "dead").then(|| World::slots(&map))
+    });
+    world.acquire("foo", Wait::Try);
+    assert!(world.sent("a").contains("foo"));
+    world.receive("a", DONE);
+    let a = world.node("a");
+    let is_asked = (9_000..11_000).step_by(10).any(|millis| {
+        world.to(millis);
+        world.sent("seed").contains(SLOTS)
+    });
+    assert!(is_asked);
+    world.receive("seed", &World::slots(&[(0, 16_383, "seed")]));
+    assert_eq!(world.client.voters(b"foo"), Some(a.into()));
+}
+
 /// The cluster knows the seed under an address that the client can't reach, as behind a NAT. So a lock from the seed could be
 /// neither renewed nor released.
 #[test]
