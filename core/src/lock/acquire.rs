@@ -674,9 +674,12 @@ impl Acquisition {
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
         // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
         let adopts = self.request.adopts.is_some();
-        // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`.
-        let replication = cx.config.replication;
-        let may_be_granted = replication.is_some_and(|it| cx.now < round.started + it.timeout * 2);
+        // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`. The node may also be frozen,
+        // so half of the round stays for asking again.
+        let may_be_granted = cx.config.replication.is_some_and(|it| {
+            let half = round.ends.duration_since(round.started) / 2;
+            cx.now < round.started + half.min(it.timeout * 2)
+        });
         let late = match &self.history {
             _ if may_be_granted || is_patient && adopts => NodeSet::EMPTY,
             // a single try has no later round, and an old key on a minority of the nodes must not make it fail
