@@ -49,8 +49,11 @@ impl FormerOwner {
 
     /// Another owner has the key on this node, and the node will report its release.
     pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
-        // a later end comes from a renewal, or from a new owner
-        let is_same = |it: &Sighting| now + left <= it.at + it.left + MARGIN;
+        // another end comes from a renewal, or from a new owner
+        let is_same = |it: &Sighting| {
+            let (end, former) = (now + left, it.at + it.left);
+            end <= former + MARGIN && former <= end + MARGIN
+        };
         let earlier = self.sighting(node).filter(is_same);
         self.forget(node.into());
         self.held_on.push(Sighting {
