@@ -186,21 +186,27 @@ fn name_variable(
     command: &clap::Command,
     line: &[OsString],
 ) -> clap::Error {
-    let is_about_several = matches!(
-        error.kind(),
-        ErrorKind::ArgumentConflict | ErrorKind::MissingRequiredArgument
-    );
-    let text = error.to_string();
-    let blamed = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-    // an error about several options names them in its text or in its line of usage
-    let blamed = if is_about_several { Some(text) } else { blamed };
+    let invalid = error.get(ContextKind::InvalidArg);
+    let lacks_option = error.kind() == ErrorKind::MissingRequiredArgument
+        && invalid.is_some_and(|it| it.to_string().starts_with("--"));
+    // an option that needs the missing one is only in the line of usage
+    let blamed: &[ContextKind] = if lacks_option {
+        &[ContextKind::Usage]
+    } else {
+        &[ContextKind::InvalidArg, ContextKind::PriorArg]
+    };
+    let blamed = blamed.iter().filter_map(|kind| error.get(*kind));
+    let blamed = blamed
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(" ");
     let tip = |arg: &Arg| {
         let (option, variable) = (format!("--{}", arg.get_long()?), arg.get_env()?);
-        let mut words = blamed.as_ref()?.split([' ', '\'', '\n']);
+        let mut words = blamed.split([' ', ',']);
         let is_given = line
             .iter()
             .any(|it| it.as_bytes().starts_with(option.as_bytes()));
-        let is_set = !is_given && env::var_os(variable).is_some();
+        let is_set = !is_given && env::var_os(variable).is_some_and(|it| !it.is_empty());
         let tip = format!("{option} comes from the variable {}", variable.display());
         (is_set && words.any(|word| word == option)).then_some(tip)
     };

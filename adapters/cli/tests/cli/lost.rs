@@ -113,7 +113,7 @@ fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
     let script = format!("echo $PPID > keeper; {STUBBORN}");
     // a child from before `quorlock` leaves an orphan, which does not belong to the command
     let orphan =
-        "(sleep 0.5; setsid sh -c 'echo $$ > orphan; exec sleep 15' > log 2>&1 &) & exec \"$@\"";
+        "(sleep 0.5; setsid sh -c 'echo $$ > orphan; exec sleep 60' > log 2>&1 &) & exec \"$@\"";
     let command = run_on(&fleet.urls(), &["--ttl", "3s", "key", "sh", "-c", &script]);
     let mut command = through(&["sh", "-c", orphan, "sh"], &command);
     command.current_dir(marks.directory());
