@@ -119,7 +119,7 @@ impl Supervisor {
         }
     }
 
-    /// Tells the keeper of renewals, signals and a loss, until it reports the end. It was last `told` this deadline.
+    /// Tells the keeper of renewals, signals and a loss, until it reports the end. `told` is the deadline that it knows.
     async fn follow(
         &mut self,
         args: &RunArgs,
