@@ -33,13 +33,12 @@ impl CoreClient {
     /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
-    fn find_seeds_if_stuck(&mut self, map: &SlotMap) -> NodeSet {
+    fn find_seeds_if_stuck(&mut self, owners: NodeSet, reaches_most: bool) -> NodeSet {
         let now = self.locks.cx.now;
-        let reaches_most = map.gives_most_slots_to(self.ready_nodes());
         let Some(cluster) = &mut self.cluster else {
             return NodeSet::EMPTY;
         };
-        if reaches_most || map.nodes() != cluster.owners || self.locks.table.holds_lock() {
+        if reaches_most || owners != cluster.owners || self.locks.table.holds_lock() {
             cluster.stuck_since = None;
         } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
             <= now
@@ -176,7 +175,7 @@ impl CoreClient {
         }
         let owners = map.nodes();
         let mut whole = map.is_whole();
-        let seeds = self.find_seeds_if_stuck(&map);
+        let seeds = self.find_seeds_if_stuck(owners, map.gives_most_slots_to(ready));
         if let Some(cluster) = &mut self.cluster
             && !owners.is_empty()
         {
