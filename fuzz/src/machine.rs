@@ -81,13 +81,17 @@ pub fn check(input: &[u8]) {
     } else {
         Fairness::QUEUE
     };
-    let mut run = Run::new(restart_check, fairness);
-    while !source.is_empty()
-        && let Ok(step) = Step::arbitrary(&mut source)
-    {
-        run.step(step);
+    let steps = source.take_rest();
+    for nodes_answer in [false, true] {
+        let mut source = Unstructured::new(steps);
+        let mut run = Run::new(restart_check, fairness);
+        while !source.is_empty()
+            && let Ok(step) = Step::arbitrary(&mut source)
+        {
+            run.step(step);
+        }
+        run.finish(nodes_answer);
     }
-    run.finish(!(choice / 6).is_multiple_of(2));
 }
 
 struct Run {
