@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::sync::Mutex;
 use std::time::Instant as Monotonic;
 
-use quorlock_core::Instant;
+use quorlock_core::{Instant, event::Verdict};
 
 use crate::mutex::locked;
 use crate::runtime::Runtime;
@@ -72,6 +72,17 @@ impl CoreClock {
     /// Like [`monotonic`](Self::monotonic), for the end of a lease. Returns a time in the past if there is no such time.
     pub(crate) fn deadline(&self, at: Instant) -> Monotonic {
         self.monotonic(at).unwrap_or(self.monotonic_origin)
+    }
+
+    /// A verdict with the time of the runtime.
+    pub(crate) fn verdict(&self, verdict: Verdict<Instant>) -> Verdict<Monotonic> {
+        match verdict {
+            Verdict::ExpiredEarlier => Verdict::ExpiredEarlier,
+            Verdict::Unverified { until } => Verdict::Unverified {
+                until: self.deadline(until),
+            },
+            Verdict::Verified => Verdict::Verified,
+        }
     }
 
     fn since_origin(&self, now: Monotonic) -> i128 {

@@ -122,13 +122,10 @@ impl Guard {
         };
         self.is_released = true;
         client.relay.wake_all();
-        let (verdict, lost) = match released.verdict {
-            Verdict::ExpiredEarlier => (Verdict::ExpiredEarlier, self.loss_in(released.report, at)),
-            Verdict::Unverified { until } => {
-                let until = client.clock.deadline(until);
-                (Verdict::Unverified { until }, None)
-            }
-            Verdict::Verified => (Verdict::Verified, None),
+        let verdict = client.clock.verdict(released.verdict);
+        let lost = match verdict {
+            Verdict::ExpiredEarlier => self.loss_in(released.report, at),
+            Verdict::Unverified { .. } | Verdict::Verified => None,
         };
         let names = client.names();
         let errors = self.state.read(|it| it.failures().errors.clone());

@@ -125,6 +125,10 @@ impl LockProgress {
         self.longest_notice_ms = u16::try_from(eighth_ms).unwrap_or(u16::MAX);
     }
 
+    pub(crate) fn was_granted(&self) -> bool {
+        self.valid_until != Instant::NEVER
+    }
+
     /// The holder is told of a loss at most this long before the end of validity.
     pub(crate) fn longest_notice(&self) -> Duration {
         Duration::from_millis(self.longest_notice_ms.into())

@@ -3,8 +3,9 @@
 use core::fmt;
 use core::time::Duration;
 
-use quorlock_core::Event;
-use quorlock_core::event::{AcquireFailure, Verdict};
+use quorlock_core::event::Verdict;
+
+use crate::events::LockEvent;
 
 /// What a client has done since it was built; see [`Client::metrics`](crate::Client::metrics). The numbers never fall.
 ///
@@ -39,28 +40,21 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn count(&mut self, event: &Event) {
+    pub(crate) fn count(&mut self, event: LockEvent) {
         match event {
-            Event::Acquired(acquired) => {
+            LockEvent::Acquired { waited, .. } => {
                 self.acquired += 1;
-                self.waited += acquired.waited;
+                self.waited += waited;
             }
-            Event::AcquireFailed(failed) => match failed.reason {
-                AcquireFailure::Contended { .. } => self.contended += 1,
-                AcquireFailure::Closed
-                | AcquireFailure::Deadline
-                | AcquireFailure::Rejected
-                | AcquireFailure::Unreachable => self.failed += 1,
-            },
-            Event::Extended(_) => self.renewed += 1,
-            Event::ExtendFailed(_) => self.renewals_failed += 1,
-            Event::Released(released) => match released.verdict {
-                Verdict::Verified => self.released += 1,
-                Verdict::Unverified { .. } => self.unverified += 1,
-                Verdict::ExpiredEarlier => self.expired += 1,
-            },
-            // `Shared::update_lock` counts the losses
-            Event::Closed(_) | Event::Inspected(_) | Event::Lost(_) | Event::Node(_) => {}
+            LockEvent::Contended => self.contended += 1,
+            LockEvent::Dropped => {}
+            LockEvent::Failed => self.failed += 1,
+            LockEvent::Lost(_) => self.lost += 1,
+            LockEvent::Released(Verdict::ExpiredEarlier) => self.expired += 1,
+            LockEvent::Released(Verdict::Unverified { .. }) => self.unverified += 1,
+            LockEvent::Released(Verdict::Verified) => self.released += 1,
+            LockEvent::RenewalFailed => self.renewals_failed += 1,
+            LockEvent::Renewed => self.renewed += 1,
         }
     }
 }

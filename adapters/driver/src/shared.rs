@@ -3,7 +3,7 @@
 //! One mutex protects the core and the table of locks. It is held only while the core works: no system call runs under it, and no
 //! task is woken. Another mutex protects the connections. The sockets, the steps of connecting and the function for logins are
 //! polled under it, so they must not block. The order of the mutexes is: connections, core, and then one of the
-//! [mailboxes](crate::mailbox) or the state of a lock.
+//! [mailboxes](crate::mailbox), the state of a lock, or a queue of [events](crate::events).
 
 use core::convert::Infallible;
 use core::task::Context;
@@ -24,6 +24,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::clock::CoreClock;
 use crate::connection::Transport;
 use crate::error::LostCause;
+use crate::events::{ClientEvent, LockEvent, Readers};
 use crate::lock_state::{LockProgress, LockState};
 use crate::login::Provider;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
@@ -109,6 +110,7 @@ pub(crate) struct ClientState {
 pub(crate) struct Shared {
     pub(crate) core: CoreClient,
     pub(crate) metrics: Metrics,
+    pub(crate) readers: Readers,
     /// Lost locks that the task has yet to log. The drop of a guard can't log: the thread's subscriber may be gone by then.
     pub(crate) losses: Vec<(Keys, LostCause)>,
     /// The keys for which the log has warned of a guard of this client, and until when it does not repeat these warnings.
@@ -160,6 +162,7 @@ impl ClientState {
             shared: Mutex::new(Shared {
                 core,
                 metrics: Metrics::default(),
+                readers: Readers::default(),
                 losses: Vec::new(),
                 warned: (FxHashSet::default(), Instant::ORIGIN),
                 locks: FxHashMap::default(),
@@ -229,7 +232,7 @@ impl ClientState {
                     shared.locks.insert(lock, state);
                 }
                 Err(error) => {
-                    shared.metrics.failed += 1;
+                    shared.report(&state.keys, LockEvent::Failed, wakers);
                     self.outcomes.put(&state, Outcome::Invalid(error), wakers);
                 }
             },
@@ -273,7 +276,7 @@ impl ClientState {
         const PATIENCE: Duration = Duration::from_millis(5);
         let last = self.with_core(|shared, now, wakers| {
             let lock = state.id();
-            shared.locks.remove(&lock);
+            let is_open = shared.locks.remove(&lock).is_some();
             let is_new_loss = shared.update_lock(state, wakers, |it| {
                 // the holder is told of a loss a little before the core reports it, and may drop its guard at once
                 let cause = it.lost(now);
@@ -282,6 +285,9 @@ impl ClientState {
             });
             if is_new_loss {
                 self.inbox.wake(wakers);
+            }
+            if is_open && state.read(LockProgress::was_granted) {
+                shared.report(&state.keys, LockEvent::Dropped, wakers);
             }
             shared.core.cancel(now, lock);
             shared.locks.is_empty()
@@ -301,7 +307,7 @@ impl ClientState {
                 if state.read(|progress| progress.lost(now).is_none()) {
                     state.end(LostCause::Closed, wakers);
                 }
-                if state.read(|progress| progress.valid_until == Instant::NEVER) {
+                if !state.read(LockProgress::was_granted) {
                     self.outcomes.put(state, Outcome::Closed, wakers);
                 }
             }
@@ -327,6 +333,7 @@ impl ClientState {
         for (_, inspection) in shared.inspections.drain() {
             inspection.update(&mut wakers, |it| *it = Some(Err(RequestError::Closed)));
         }
+        shared.readers.end(&mut wakers);
         drop(shared);
         // closes the sockets, even if there are still handles of the client
         self.connections().clear();
@@ -430,7 +437,14 @@ impl Shared {
         self.core.acquire(now, request)
     }
 
-    /// Counts an event, and passes it on to the tasks that wait for its lock. Returns the state of the lock, for the log.
+    /// Counts an event of a lock, and sends it to the readers of events.
+    pub(crate) fn report(&mut self, keys: &Keys, event: LockEvent, wakers: &mut Wakers) {
+        self.metrics.count(event);
+        self.readers
+            .send(wakers, || ClientEvent::Lock(keys.clone(), event));
+    }
+
+    /// Passes an event on to the tasks that wait for its lock. Returns the state of the lock.
     pub(crate) fn deliver(
         &mut self,
         now: Instant,
@@ -438,7 +452,6 @@ impl Shared {
         outcomes: &Outcomes,
         wakers: &mut Wakers,
     ) -> Option<Arc<LockState>> {
-        self.metrics.count(event);
         let none = NodeSet::EMPTY;
         let (lock, failed, outcome) = match event {
             Event::Acquired(it) => (it.lock, none, Some(Outcome::Granted(it.clone()))),
@@ -481,7 +494,7 @@ impl Shared {
         Some(state)
     }
 
-    /// Changes the state of a lock. `change` returns why the lock has ended, if it has. If that is a new loss, this counts it,
+    /// Changes the state of a lock. `change` returns why the lock has ended, if it has. If that is a new loss, this reports it,
     /// keeps it for the log, and returns true.
     fn update_lock(
         &mut self,
@@ -494,7 +507,7 @@ impl Shared {
             it.first_loss(cause)
         });
         if let Some(cause) = loss {
-            self.metrics.lost += 1;
+            self.report(&state.keys, LockEvent::Lost(cause), wakers);
             self.losses.push((state.keys.clone(), cause));
         }
         loss.is_some()

@@ -24,10 +24,12 @@ use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output, event::Closed
 use crate::address::Address;
 use crate::connection::Transport;
 use crate::error::LostCause;
+use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
 use crate::log;
+use crate::nodes::NodeStatus;
 use crate::runtime::Timer;
-use crate::shared::ClientState;
+use crate::shared::{ClientState, Shared};
 use crate::target::Target;
 use crate::watched::{Wakers, wake};
 
@@ -91,6 +93,8 @@ struct Effects {
     granted: Wakers,
     /// Callers that wait for a release.
     released: Wakers,
+    /// Readers of events. They do not count as callers, because they make no requests.
+    readers: Wakers,
 }
 
 impl Effects {
@@ -211,6 +215,7 @@ impl Driver {
                         &mut effects.wakers
                     };
                     let state = shared.deliver(now, &event, &self.client.outcomes, wakers);
+                    self.report(&mut shared, &event, state.as_deref(), &mut effects.readers);
                     effects.events.push((event, state));
                     if effects.events.len() == EVENTS {
                         break self.deadline;
@@ -247,6 +252,25 @@ impl Driver {
         now
     }
 
+    /// Passes an event of the core to the metrics and to the readers of events.
+    fn report(
+        &self,
+        shared: &mut Shared,
+        event: &Event,
+        lock: Option<&LockState>,
+        wakers: &mut Wakers,
+    ) {
+        if let Some((lock, event)) = lock.zip(LockEvent::of(event, &self.client.clock)) {
+            shared.report(&lock.keys, event, wakers);
+        } else if let Event::Node(it) = event
+            && let Some(node) = NodeStatus::with(&shared.core, it.node, it.problem.clone())
+        {
+            shared
+                .readers
+                .send(wakers, || ClientEvent::Node(node.clone()));
+        }
+    }
+
     /// Connects to a node, disconnects from it, or probes it.
     fn change(&self, connections: &mut Vec<Transport>, output: &Output, address: Option<Address>) {
         let (Output::Connect(conn) | Output::Disconnect(conn) | Output::Probe(conn)) = *output
@@ -270,6 +294,7 @@ impl Driver {
         wake(&mut effects.wakers);
         effects.granted.append(&mut effects.released);
         self.client.relay.start(&mut effects.granted, now);
+        wake(&mut effects.readers);
         for (keys, cause) in effects.losses.drain(..) {
             log::guarded(|| log::loss(&keys, cause));
         }

@@ -1349,3 +1349,5 @@ fn a_worker_that_asks_again_at_once_does_not_keep_the_only_free_permit() {
 
 #[path = "hosts/changes.rs"]
 mod changes;
+#[path = "hosts/events.rs"]
+mod events;
