@@ -15,9 +15,11 @@ use quorlock_core::{
     FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
     event::{Acquired, NodeVerdict, ReleaseReport, Verdict},
 };
+use tracing::field::display;
 
 use crate::error::{Lost, LostCause};
 use crate::lock_state::{LockProgress, LockState};
+use crate::log;
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{NodeNames, named};
 use crate::runtime::Alarm;
@@ -114,6 +116,7 @@ impl Guard {
 
     async fn released(&mut self) -> Release {
         let client = &self.handle.state;
+        let span = log::release_span(self.keys());
         let Outcome::Released(released, at) =
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
@@ -123,6 +126,7 @@ impl Guard {
         self.is_released = true;
         client.relay.wake_all();
         let verdict = client.clock.verdict(released.verdict);
+        span.record("verdict", display(verdict));
         let lost = match verdict {
             Verdict::ExpiredEarlier => self.loss_in(released.report, at),
             Verdict::Unverified { .. } | Verdict::Verified => None,
@@ -178,11 +182,14 @@ impl Guard {
             let decided = progress.decided() >= answer;
             decided.then(|| failure(progress, &client.names()))
         });
-        match self.run(decided).await {
-            Ok(None) => Ok(self.valid_until()),
-            Ok(Some(failed)) => Err(ExtendError::Failed(failed)),
-            Err(lost) => Err(ExtendError::Lost(lost)),
-        }
+        let span = log::extend_span(self.keys());
+        let error = match self.run(decided).await {
+            Ok(None) => return Ok(self.valid_until()),
+            Ok(Some(failed)) => ExtendError::Failed(failed),
+            Err(lost) => ExtendError::Lost(lost),
+        };
+        span.record("error", display(&error));
+        Err(error)
     }
 
     /// Runs `work` while the lock is held, and drops it if the lock is lost.

@@ -1,11 +1,12 @@
-//! Log lines about locks and nodes. They never contain passwords.
+//! Log lines and spans about locks and nodes. They never contain passwords.
 
 use core::panic::AssertUnwindSafe;
 use std::panic::catch_unwind;
 
 use quorlock_core::event::{Verdict, Warning};
 use quorlock_core::{Event, Keys, NodeSet, Problem};
-use tracing::{debug, field::display, info, warn};
+use tracing::field::{Empty, display};
+use tracing::{Span, debug, debug_span, info, warn};
 
 use crate::error::LostCause;
 use crate::lock_state::LockState;
@@ -15,6 +16,29 @@ use crate::shared::AllNames;
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
 const NODES: &str = "quorlock_driver::nodes";
+
+/// The target for the spans of calls. Callers create and close them, so they are part of the caller's trace. No span stays open while
+/// a lock is only held: it would keep the caller's span open.
+const CALLS: &str = "quorlock_driver::calls";
+
+pub(crate) fn acquire_span(keys: &Keys) -> Span {
+    span(
+        || debug_span!(target: CALLS, "quorlock.acquire", key = %keys, token = Empty, rounds = Empty, error = Empty),
+    )
+}
+
+pub(crate) fn extend_span(keys: &Keys) -> Span {
+    span(|| debug_span!(target: CALLS, "quorlock.extend", key = %keys, error = Empty))
+}
+
+pub(crate) fn release_span(keys: &Keys) -> Span {
+    span(|| debug_span!(target: CALLS, "quorlock.release", key = %keys, verdict = Empty))
+}
+
+/// Creates a span. The usual subscriber panics at that in the destructor of a thread-local value, which would abort the process.
+fn span(create: impl FnOnce() -> Span) -> Span {
+    catch_unwind(AssertUnwindSafe(create)).unwrap_or_else(|_panic| Span::none())
+}
 
 /// Runs code that logs in the client's task. A subscriber may panic, for example at a closed pipe, and that must not end all locks.
 pub(crate) fn guarded(log: impl FnOnce()) {

@@ -6,14 +6,16 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use quorlock_core::{
-    AcquireRequest, Detached, Fairness, Instant, Keys, KeysError, RequestError, Ttl, Wait,
+    AcquireRequest, Detached, Fairness, FencingToken, Instant, Keys, KeysError, RequestError, Ttl,
+    Wait,
     event::{AcquireFailed, AcquireFailure},
 };
-use tracing::warn;
+use tracing::{field::display, warn};
 
 use crate::error::{AcquireError, LostCause, Refusal, RunError};
 use crate::guard::Guard;
 use crate::lock_state::LockState;
+use crate::log;
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::named;
 use crate::runtime::Alarm;
@@ -156,12 +158,15 @@ impl Request {
     /// Acquires the lock. `wait` takes the current time and returns how long to try.
     async fn wait(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
         let mut pending = self.start(wait)?;
+        let span = log::acquire_span(&pending.state.keys);
         let outcome = pending.outcome().await;
         self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
         let lost = pending.state.read(|progress| progress.lost(now));
-        match (outcome, lost) {
+        let result = match (outcome, lost) {
             (Outcome::Granted(acquired), None) => {
+                span.record("token", acquired.token.map(FencingToken::get));
+                span.record("rounds", acquired.rounds);
                 pending.wanted = false;
                 let (handle, state) = (Arc::clone(&self.handle), Arc::clone(&pending.state));
                 Ok(Guard::new(handle, state, &acquired))
@@ -181,7 +186,8 @@ impl Request {
                 let keys = pending.state.keys.clone();
                 Err(AcquireError::Expired { keys })
             }
-        }
+        };
+        result.inspect_err(|error| _ = span.record("error", display(error)))
     }
 
     fn start(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock<'_>, AcquireError> {

@@ -5,15 +5,17 @@
     reason = "tests fail by panicking"
 )]
 
+use core::cell::Cell;
 use core::time::Duration;
 use std::io;
 use std::sync::{Mutex, Once};
 use std::thread;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Client, RestartCheck, Warning};
-use quorlock_tests::connection::Connection;
+use quorlock_driver::{Client, Guard, RestartCheck, Warning};
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::Fleet;
+use tracing_subscriber::fmt::format::FmtSpan;
 
 /// The log of all tests in this process.
 static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -36,7 +38,11 @@ impl io::Write for ToLog {
 
 fn logging_client(fleet: &Fleet) -> Client {
     static START: Once = Once::new();
-    START.call_once(|| tracing_subscriber::fmt().with_writer(|| ToLog).init());
+    START.call_once(|| {
+        let log = tracing_subscriber::fmt().with_writer(|| ToLog);
+        let log = log.with_env_filter("info,quorlock_driver::calls=debug");
+        log.init();
+    });
     let builder = quorlock_tokio::builder().restart_check(RestartCheck::Off);
     builder.nodes(fleet.urls()).unwrap().build().unwrap()
 }
@@ -95,4 +101,67 @@ fn a_subscriber_that_panics_costs_no_lock() {
     let _lost = block_on(short.auto_extend(false).acquire()).unwrap();
     thread::sleep(Duration::from_millis(500));
     block_on(kept.extend(Duration::from_secs(5))).unwrap();
+}
+
+/// The subscriber belongs to this thread, so it sees nothing that the client's task does.
+#[test]
+fn the_span_of_each_call_is_a_child_of_the_span_of_its_caller() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(&fleet);
+    let log = tracing_subscriber::fmt().with_writer(|| ToLog);
+    let log = log.with_env_filter("info,quorlock_driver::calls=debug");
+    let log = log.with_span_events(FmtSpan::CLOSE).finish();
+    let _log = tracing::subscriber::set_default(log);
+    let request = |number: u32| tracing::info_span!("request", number).entered();
+    let closed = |span: &str| lines_with(&[span, ": close"]).len();
+
+    let first = request(1);
+    let guard = block_on(client.lock("traced").acquire()).unwrap();
+    let token = guard.token().unwrap();
+    drop(first);
+    let acquire = "quorlock.acquire{key=`traced`";
+    assert_eq!(
+        closed(&format!(
+            "request{{number=1}}:{acquire} token={token} rounds=1}}"
+        )),
+        1
+    );
+    assert_eq!(
+        closed("request{number=1}: "),
+        1,
+        "a held lock keeps no span open"
+    );
+
+    let _second = request(2);
+    let error = block_on(client.lock("traced").try_acquire()).unwrap_err();
+    block_on(guard.extend(Duration::from_secs(5))).unwrap();
+    block_on(guard.release());
+    for span in [
+        &format!("{acquire} error={error}}}"),
+        "quorlock.extend{key=`traced`}",
+        "quorlock.release{key=`traced` verdict=released}",
+    ] {
+        assert_eq!(closed(&format!("request{{number=2}}:{span}")), 1, "{span}");
+    }
+}
+
+/// When a thread ends, the thread-local values of the subscriber may be destroyed before ours.
+#[test]
+fn the_destructor_of_a_thread_local_value_may_release_while_spans_are_on() {
+    struct Held(Option<Guard>);
+    impl Drop for Held {
+        fn drop(&mut self) {
+            quorlock_blocking::block_on(self.0.take().unwrap().release());
+        }
+    }
+    thread_local!(static HELD: Cell<Option<Held>> = const { Cell::new(None) });
+    let fleet = Fleet::start(1);
+    let request = logging_client(&fleet).lock("key");
+    let hold = move || {
+        // values are destroyed in the reverse order of their first use
+        HELD.take();
+        HELD.set(Some(Held(block_on(request.acquire()).ok())));
+    };
+    thread::spawn(hold).join().unwrap();
+    assert!(keys(&fleet[0]).is_empty());
 }
