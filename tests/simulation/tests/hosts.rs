@@ -119,6 +119,40 @@ fn if_a_majority_forgets_the_job_runs_more_often() {
     assert!(!always(|seed| is_done_once(seed, true, &[0, 1])));
 }
 
+/// Whether each tick runs exactly once, although the hosts start it up to three intervals late.
+fn late_hosts_run_each_tick_once(seed: u64, job: fn(&Client, u32) -> Job) -> bool {
+    let world = Hosts::new(3, seed);
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let host = |_| {
+        let (world, runs) = (world.clone(), Arc::clone(&runs));
+        world.clone().spawn(async move {
+            let client = world.builder().build().unwrap();
+            for tick in 0..TICKS {
+                let start = INTERVAL * tick + world.random(INTERVAL * 3);
+                world.sleep(start.saturating_sub(world.time())).await;
+                let work = async { runs.lock().unwrap().push(tick) };
+                // a host that is in doubt skips its run
+                let _result = job(&client, tick).run(client.lock("job").run(work)).await;
+            }
+        })
+    };
+    let hosts: Vec<_> = (0..5).map(host).collect();
+    for host in hosts {
+        world.run(host);
+    }
+    let mut runs = runs.lock().unwrap();
+    runs.sort_unstable();
+    runs.iter().copied().eq(0..TICKS)
+}
+
+#[test]
+fn with_the_tick_in_its_name_a_job_runs_once_even_if_hosts_are_late() {
+    let named = |client: &Client, tick| client.job(format!("job@{tick}")).at_least(INTERVAL * 7);
+    assert!(always(|seed| late_hosts_run_each_tick_once(seed, named)));
+    let unnamed = |client: &Client, _| client.job("job@").every(INTERVAL);
+    assert!(!always(|seed| late_hosts_run_each_tick_once(seed, unnamed)));
+}
+
 /// The first host runs a job for 5 s, and the second one waits for it. After `awake`, its task does not run for `asleep`.
 fn second_host(
     first_run: Result<(), ()>,

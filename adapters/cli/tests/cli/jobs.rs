@@ -130,6 +130,33 @@ fn the_wait_for_the_lock_counts_for_the_interval_only() {
     }
 }
 
+/// "Exact schedules" in `core/docs/jobs.md`. `mkdir` fails if two runs overlap.
+#[test]
+fn each_scheduled_time_runs_once_and_a_second_lock_keeps_the_runs_apart() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(3), Marks::new());
+    let (urls, quorlock) = (fleet.urls(), env!("CARGO_BIN_EXE_quorlock"));
+    let start = |day: &str| {
+        let report = format!("mkdir running && echo {day} >> runs && sleep 0.2 && rmdir running");
+        let nodes = urls.join(",");
+        let script = format!("QUORLOCK_NODES={nodes} {quorlock} run report sh -c '{report}'");
+        let name = format!("report@{day}");
+        let mut command = run_on(&urls, &["--at-least", "7d", &name, "sh", "-c", &script]);
+        command.current_dir(marks.directory());
+        Running::start(command)
+    };
+    for days in [&["1", "2", "3", "3", "2", "1"][..], &["1", "4"]] {
+        let hosts: Vec<_> = days.iter().copied().map(start).collect();
+        for outcome in hosts.into_iter().map(Running::finish) {
+            assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+        }
+    }
+    let runs = marks.wait_for("runs");
+    let mut runs: Vec<_> = runs.lines().collect();
+    runs.sort_unstable();
+    assert_eq!(runs, ["1", "2", "3", "4"]);
+}
+
 #[test]
 fn two_of_three_run_at_a_time_and_each_knows_its_permit() {
     let _turn = turn::take();
