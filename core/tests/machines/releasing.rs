@@ -215,6 +215,48 @@ fn after_an_unknown_error_a_missing_key_is_no_loss() {
     }
 }
 
+/// Answers each command with this error for a minute. Returns the times of the releases.
+fn releases_in_outage(world: &mut World, error: &str) -> Vec<Instant> {
+    let mut releases = Vec::new();
+    for now in (0..60_000).step_by(10) {
+        run_to(world, now);
+        while let Some(command) = world.poll_command() {
+            if command.operation() == Operation::Release {
+                releases.push(world.now);
+            }
+            world.answer(0, &command, failed(error));
+        }
+    }
+    releases
+}
+
+/// Each round of a waiter leaves such a release, and all of them together would flood a proxy that is already in trouble.
+#[test]
+fn after_unknown_errors_a_release_is_repeated_only_while_its_key_may_exist() {
+    let error = "ERR upstream timed out";
+    let last_release = |error, was_held| {
+        let mut world = World::new(1);
+        if was_held {
+            let lock = world.hold();
+            world.set.release(world.now, lock).unwrap();
+        } else {
+            world.acquire(Wait::Try);
+            let acquire = world.command(Operation::Acquire);
+            world.answer(0, &acquire, failed("ERR upstream timed out"));
+        }
+        *releases_in_outage(&mut world, error).last().unwrap()
+    };
+    // the acquire may run until its deadline, after half a lease
+    let last = last_release(error, false);
+    assert!(
+        (at(TTL * 3 / 2)..at(TTL * 3 / 2 + 1_100)).contains(&last),
+        "{last:?}"
+    );
+    // a server that is loading, or a replica that takes over, may bring a key back
+    assert!(last_release("LOADING Redis is loading", false) > at(58_000));
+    assert!(last_release(error, true) > at(58_000));
+}
+
 #[test]
 fn noscript_sends_the_text() {
     let mut world = World::new(1);
