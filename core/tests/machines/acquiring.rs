@@ -941,6 +941,23 @@ fn an_error_in_between_does_not_hide_a_deleted_key() {
     world.no_event();
 }
 
+/// An operator deletes a key with a long lease, and another client takes it. The waiter must ask again while the short lease runs.
+/// Otherwise it would take the next deleted key for an expired one.
+#[test]
+fn a_lease_that_ends_earlier_than_the_last_one_belongs_to_a_new_owner() {
+    const SHORT: u64 = 400;
+    let mut world = waiter_of_one_node(&held(9_000));
+    answer_next_round(&mut world, held(SHORT));
+    let seen = world.now;
+    // an operator deletes the new owner's key, too
+    answer_next_round(&mut world, Said::Done);
+    assert!(
+        world.now <= seen + millis(SHORT * 3 / 4),
+        "it asks too late"
+    );
+    world.no_event();
+}
+
 /// A waiter that has subscribed. The node has given this answer before and after that.
 fn waiter_of_one_node(answer: &Said) -> World {
     let mut config = config(1);

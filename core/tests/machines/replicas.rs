@@ -606,6 +606,31 @@ fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
     assert_unverified(&mut world, &[1, 2]);
 }
 
+/// Node 2 is frozen, but it might as well be waiting for its replica. Twice the timeout is longer than the round.
+#[test]
+fn a_split_vote_waits_for_replicas_for_at_most_half_of_the_round() {
+    const ROUND: u64 = TTL / 2;
+    let replication = Replication {
+        timeout: millis(ROUND),
+        ..Replication::new(1)
+    };
+    let mut world = World::with(&replicated(3, replication));
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    world.run_to(2);
+    world.answer(0, &first, Said::Done);
+    world.answer(1, &first, held(TTL));
+    world.run_to(ROUND / 2 - 1);
+    world.no_command();
+    world.run_to(ROUND / 2 + 20);
+    let keep = world.command(Operation::HandOver);
+    let again = world.command(Operation::Acquire);
+    let kept = Said::HandedOver(Box::new((Said::Done, Said::Done)));
+    world.answer(0, &keep, kept);
+    world.answer(1, &again, Said::Done);
+    assert_eq!(acquired(world.event()).granted, nodes(&[0, 1]));
+}
+
 /// The report must name the nodes that the verdict waits for, because the driver shows their errors.
 #[track_caller]
 fn assert_unverified(world: &mut World, unknown: &[usize]) {
