@@ -206,7 +206,7 @@ fn name_variable(
         let is_given = line
             .iter()
             .any(|it| it.as_bytes().starts_with(option.as_bytes()));
-        let is_set = !is_given && env::var_os(variable).is_some_and(|it| !it.is_empty());
+        let is_set = !is_given && env::var_os(variable).is_some();
         let tip = format!("{option} comes from the variable {}", variable.display());
         (is_set && words.any(|word| word == option)).then_some(tip)
     };

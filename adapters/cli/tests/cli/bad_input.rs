@@ -349,3 +349,24 @@ fn a_wrong_variable_is_named() {
     let outcome = outcome(command);
     assert!(!outcome.stderr.contains("variable"), "{}", outcome.stderr);
 }
+
+/// The line of usage has all options that are set, also those from other variables.
+#[test]
+fn a_conflict_or_a_missing_key_names_no_unrelated_variable() {
+    for (line, expected) in [
+        ("run -n --wait 1s key true", &[][..]),
+        ("run --embedded 1 key true", &["QUORLOCK_CLUSTER"]),
+        ("unlock", &[]),
+    ] {
+        let mut command = quorlock();
+        command.env("QUORLOCK_CLUSTER", "1").args(line.split(' '));
+        let outcome = outcome(command);
+        assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
+        let named: Vec<&str> = outcome
+            .stderr
+            .lines()
+            .filter_map(|it| Some(it.split_once("from the variable ")?.1))
+            .collect();
+        assert_eq!(named, expected, "{}", outcome.stderr);
+    }
+}
