@@ -58,7 +58,7 @@ pub(super) const ALL: &[Scenario] = &[
         name: "duplicate-delivery",
         story: "Every command reaches the nodes twice, and the second copy of a release arrives when another client holds the lock.",
         on: On::Simulated(Version::holds(
-            "a repeated command does no harm",
+            "a repeated command gives no second holder",
             twice,
             &[
                 ("acquired", 3),
