@@ -486,7 +486,9 @@ impl CoreClient {
             return;
         }
         let joins = command.is_plain_release();
-        let is_next = |release: &Command| release.keys == command.keys;
+        // the keys of one program often differ only at their ends, so this saves most calls of `memcmp`
+        let last = command.keys.first().last();
+        let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;
         if joins && !goes_with(&self.releases)
             || command.keys.are_several()
             || self.releases.iter().any(is_next)
