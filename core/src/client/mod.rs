@@ -655,7 +655,8 @@ impl CoreClient {
 
     /// When the client asks the cluster for its slots next.
     fn slots_due(&self) -> Option<Instant> {
-        self.cluster.as_ref()?.due()
+        let due = self.cluster.as_ref()?.due();
+        due.filter(|_| !self.locks.is_closed())
     }
 
     /// The link of a connection, unless a newer connection has replaced it.

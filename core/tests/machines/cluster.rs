@@ -321,6 +321,20 @@ fn without_any_node_the_seeds_are_tried_again() {
     assert!(world.wants().contains(&Wants::Connect(seed)));
 }
 
+#[test]
+fn a_closed_client_does_not_try_the_seeds_again() {
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.tell_slots("seed", &[(0, 16_383, "a")]);
+    world.break_off("a");
+    world.client.close(world.now, world.now);
+    assert!(matches!(world.events().last(), Some(Event::Closed(_))));
+    world.wants();
+    world.to(5_000);
+    assert_eq!(world.wants(), []);
+    assert_eq!(world.client.poll_timeout(), None);
+}
+
 /// The only primary was reset. It still accepts connections, but only the seed leads to the new primary.
 #[test]
 fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
