@@ -155,8 +155,9 @@ impl Client {
     /// ticket is delivered twice, at most one of the two calls gets the lock. Tries for up to the length of the lease.
     ///
     /// # Errors
-    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors the ticket may be valid,
-    /// so the message can be delivered again.
+    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. If two calls compete for one ticket and both
+    /// lose a connection, both may get this error. After other errors the ticket may be valid, so the message can be delivered
+    /// again.
     pub async fn adopt(&self, ticket: &Ticket) -> Result<Guard, AcquireError> {
         self.lock(&ticket.key)
             .ticket(ticket)

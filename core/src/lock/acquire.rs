@@ -915,7 +915,24 @@ impl Acquisition {
     fn has_no_chance(&self, cx: &Context, round: &Round) -> bool {
         let gone = self.refusers(round, |it| it.problem == Problem::NothingToAdopt);
         let lease_ends = self.requested + self.request.ttl.as_duration();
-        !round.group.suffices_without(gone) || lease_ends <= cx.now || round.may_hold().is_empty()
+        !round.group.suffices_without(gone)
+            || lease_ends <= cx.now
+            || self.has_no_node(cx, round, round.may_hold())
+    }
+
+    /// Whether an adoption has no node: none `may_hold` its key, and none has shown that it still has the detached lock.
+    pub(super) fn has_no_node(&self, cx: &Context, round: &Round, may_hold: NodeSet) -> bool {
+        // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
+        // gives that key back, if the release pauses or follows a redirect.
+        let is_overtaken = |release: &PendingRelease| {
+            let detached = self.request.adopts.map(|it| it.owner);
+            let gives_back = release.next_owner.is_some_and(|it| Some(it.0) == detached);
+            let nodes = release.unconfirmed().intersection(round.refused);
+            let is_open = cx.topology.is_cluster() || !nodes.is_empty();
+            gives_back && is_open && release.owner != round.owner
+        };
+        // a node that refuses only our token still has the detached lock
+        may_hold.union(round.token_too_low).is_empty() && !cx.releases.values().any(is_overtaken)
     }
 
     fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {

@@ -1,7 +1,7 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
 use quorlock_core::{
-    AcquireRequest, Event, Keys, LockId, MAX_NODES, Problem, Ttl, Wait,
+    AcquireRequest, ClientId, Detached, Event, Keys, LockId, MAX_NODES, Owner, Problem, Ttl, Wait,
     event::{AcquireFailure, Verdict},
     server::{HashSlot, script},
 };
@@ -1011,6 +1011,32 @@ fn a_question_for_the_holder_follows_its_slot() {
     };
     assert_eq!(*node, world.node("a"));
     assert_eq!(stored.owner.as_deref(), Some(&b"owner"[..]));
+}
+
+#[test]
+fn an_adoption_does_not_take_its_own_key_for_that_of_another_client() {
+    let mut world = World::halves();
+    let owner = Owner::new(ClientId::from_random([9; 16]), 1);
+    let request = AcquireRequest {
+        wait: Wait::Forever,
+        adopts: Some(Detached { owner, token: None }),
+        ..AcquireRequest::new("foo", Ttl::new(millis(10_000)).unwrap())
+    };
+    world.client.acquire(world.now, request).unwrap();
+    // the node may have executed the adoption
+    world.sent("b");
+    world.receive("b", "-ERR the proxy has lost the reply\r\n");
+    world.to(1_100);
+    let scripts = |world: &mut World| world.sent("b").matches("EVALSHA").count();
+    assert_eq!(scripts(&mut world), 2, "gives the key back, and adopts it");
+    // the first command is refused, so the second one finds the key of the lost round
+    world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+    world.receive("b", "*4\r\n:0\r\n:9900\r\n:1\r\n:-1\r\n");
+    let events = world.events();
+    let has_failed = |event: &Event| matches!(event, Event::AcquireFailed(_));
+    assert!(!events.iter().any(has_failed), "{events:?}");
+    world.to(1_400);
+    assert_eq!(scripts(&mut world), 2, "both are repeated");
 }
 
 #[test]

@@ -1075,6 +1075,19 @@ fn a_lock_is_adopted_although_the_first_token_is_too_low() {
     assert_eq!(acquired(world.event()).lock, lock);
 }
 
+/// A node that refuses only the token still has the detached lock, and so may the node that is loading.
+#[test]
+fn an_adoption_waits_for_a_node_that_loads_although_its_token_is_too_low() {
+    let mut config = config(3);
+    config.fencing = Fencing::On;
+    let mut world = World::with(&config);
+    let (_, command) = adopt(&mut world, other_owner());
+    world.answer(0, &command, failed("LOADING the dataset"));
+    world.answer(1, &command, both(Said::Done, Said::TokenTooLow(900)));
+    world.answer(2, &command, both(Said::Missing, Said::HeldByOther(None)));
+    world.no_event();
+}
+
 // --- Users who may not end connections or delete keys ---
 
 /// A user who may not run `CLIENT KILL`.
