@@ -17,8 +17,8 @@ use crate::shared::AllNames;
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.
 const NODES: &str = "quorlock_driver::nodes";
 
-/// The target for the spans of calls. Callers create and close them, so they are part of the caller's trace. No span stays open while
-/// a lock is only held: it would keep the caller's span open.
+/// The target for the spans of calls. Callers create and close them, so they are part of the caller's trace. No span covers the whole
+/// lease, because it would keep the caller's span open.
 const CALLS: &str = "quorlock_driver::calls";
 
 pub(crate) fn acquire_span(keys: &Keys) -> Span {
@@ -35,7 +35,8 @@ pub(crate) fn release_span(keys: &Keys) -> Span {
     span(|| debug_span!(target: CALLS, "quorlock.release", key = %keys, verdict = Empty))
 }
 
-/// Creates a span. The usual subscriber panics at that in the destructor of a thread-local value, which would abort the process.
+/// Creates a span, and catches a panic. `tracing-subscriber` panics if it is used in the destructor of a thread-local value, and that
+/// would abort the process.
 fn span(create: impl FnOnce() -> Span) -> Span {
     catch_unwind(AssertUnwindSafe(create)).unwrap_or_else(|_panic| Span::none())
 }
