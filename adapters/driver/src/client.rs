@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorlock_core::{CommandError, Instant, Keys, Owner, RequestError, StoredLock, event::Holder};
 use smallvec::SmallVec;
 
-use crate::events::Events;
+use crate::events::{ClientEvent, Events};
 use crate::metrics::Metrics;
 use crate::nodes::{self, NodeNames, NodeStatus, NodeWatch, NotReady, named};
 use crate::request::Request;
@@ -152,11 +152,13 @@ impl Client {
         self.handle.state.lock().metrics
     }
 
-    /// A stream of what happens to the locks and nodes of this client from now on. It begins with the present state of each node,
-    /// and ends when the client has closed or its runtime is gone. It does not keep the client open. Each call returns a new stream with all events.
+    /// A stream of what happens to the locks and nodes of this client from now on. It begins with the present state of the nodes,
+    /// and ends when the client has closed or its runtime is gone. It does not keep the client open. Each stream gets its own copy of each
+    /// event.
     ///
-    /// The client never waits for a reader. If more than [`Events::CAPACITY`] events wait, the reader misses the oldest ones, and
-    /// is told how many. To stop work when its lock is lost, use [`Guard::lost`](crate::Guard::lost): an event may come later.
+    /// The client never waits for a reader. A stream keeps up to [`Events::CAPACITY`] unread events. Then it drops the oldest
+    /// ones, and reports their number. So take the number of held locks from [`Metrics::held`]. To stop work when its lock is lost,
+    /// use [`Guard::lost`](crate::Guard::lost): an event may come later.
     ///
     /// ```no_run
     /// use quorlock_driver::{ClientEvent, LockEvent};
@@ -167,7 +169,7 @@ impl Client {
     ///     match event {
     ///         ClientEvent::Lock(keys, LockEvent::Acquired { waited, .. }) => println!("got {keys} after {waited:?}"),
     ///         ClientEvent::Lock(keys, LockEvent::Lost(cause)) => println!("{keys}: {cause}"),
-    ///         ClientEvent::Node(node) => println!("{} votes: {}", node.name, node.problem.is_none()),
+    ///         ClientEvent::Nodes(all) => println!("{} nodes vote", all.iter().filter(|it| it.problem.is_none()).count()),
     ///         _ => {}
     ///     }
     /// }
@@ -175,13 +177,9 @@ impl Client {
     /// ```
     pub fn events(&self) -> Events {
         let mut shared = self.handle.state.lock();
-        let has_ended = shared.ended;
-        let nodes = if has_ended {
-            Vec::new()
-        } else {
-            NodeStatus::last(&shared, self.now())
-        };
-        shared.readers.add(nodes, has_ended)
+        let nodes = ClientEvent::Nodes(NodeStatus::last(&shared, self.now()));
+        let first = Some(nodes).filter(|_| !shared.ended);
+        shared.readers.add(first)
     }
 
     /// Closes the client. Pending requests end with [`AcquireError::Closed`](crate::AcquireError::Closed), and held locks

@@ -24,14 +24,20 @@ use crate::watched::Wakers;
 pub enum ClientEvent {
     /// Something has happened to the lock with these keys.
     Lock(Keys, LockEvent),
-    /// The reader was too slow, so this number of events is missing here.
+    /// The reader was too slow, so this number of events is missing here. [`Client::metrics`](crate::Client::metrics) and
+    /// [`Client::nodes`](crate::Client::nodes) are still right.
     Missed(u64),
-    /// The new state of a node.
-    Node(NodeStatus),
+    /// A node has changed. This is the state of all nodes, as from [`Client::nodes`](crate::Client::nodes).
+    Nodes(Vec<NodeStatus>),
 }
 
-/// What has happened to a lock. A request gets `Acquired`, `Contended` or `Failed`, unless its caller drops it first. Each
-/// `Acquired` is followed by one `Released` or `Dropped`, unless the stream ends first.
+/// What has happened to a lock.
+///
+/// A valid request gets `Acquired`, `Contended` or `Failed`, unless its caller drops it first. Jobs and semaphores make several
+/// requests in one call, and each of them has its own events.
+///
+/// Each `Acquired` is followed by one `Released` or `Dropped`, also after `Lost`. Do not match them by their keys: a key can be
+/// acquired again while the guard of its lost lock still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LockEvent {
@@ -45,7 +51,7 @@ pub enum LockEvent {
     },
     /// The request has failed, because another owner had the lock.
     Contended,
-    /// The guard was dropped or detached, so there is no verdict.
+    /// The lock has ended without a verdict: its guard was dropped or detached, or the client's runtime is gone.
     Dropped,
     /// The request has failed for another reason.
     Failed,
@@ -60,7 +66,8 @@ pub enum LockEvent {
 }
 
 impl LockEvent {
-    /// What an event of the core means for its lock. `None` for a loss: the holder may notice it before the core does.
+    /// What an event of the core means for its lock. `None` for a loss: `Shared::update_lock` reports that, because the holder
+    /// may notice it first.
     pub(crate) fn of(event: &Event, clock: &CoreClock) -> Option<Self> {
         Some(match event {
             Event::Acquired(it) => Self::Acquired {
@@ -134,17 +141,17 @@ struct Queue {
     waker: Option<Waker>,
 }
 
-/// The queues of all [`Events`] of a client. This is not a channel from a library, because a channel wakes its reader at once, and
-/// the client reports events under its mutex.
+/// The queues of all [`Events`] of a client. Events are sent under the client's mutex, where no task may be woken. A channel
+/// from a library would wake its reader at once.
 #[derive(Default)]
 pub(crate) struct Readers(Vec<Weak<Mutex<Queue>>>);
 
 impl Readers {
-    /// Adds a reader, whose stream begins with the states of the `nodes`.
-    pub(crate) fn add(&mut self, nodes: Vec<NodeStatus>, has_ended: bool) -> Events {
+    /// Adds a reader, whose stream begins with the event `first`. Without one, the stream has ended.
+    pub(crate) fn add(&mut self, first: Option<ClientEvent>) -> Events {
         let queue = Arc::new(Mutex::new(Queue {
-            events: nodes.into_iter().map(ClientEvent::Node).collect(),
-            has_ended,
+            has_ended: first.is_none(),
+            events: first.into_iter().collect(),
             ..Queue::default()
         }));
         self.0.retain(|queue| queue.strong_count() > 0);

@@ -7,7 +7,7 @@ use quorlock_core::event::Verdict;
 
 use crate::events::LockEvent;
 
-/// What a client has done since it was built; see [`Client::metrics`](crate::Client::metrics). The numbers never fall.
+/// What a client has done since it was built; see [`Client::metrics`](crate::Client::metrics). The counters never fall.
 ///
 /// `Display` writes them in the text format of Prometheus. The names will not change:
 ///
@@ -31,15 +31,24 @@ pub struct Metrics {
     pub renewals_failed: u64,
     /// Locks that the client knew to be lost before their release.
     pub lost: u64,
-    /// Releases that a quorum has confirmed. Guards that are dropped do not count.
+    /// Releases that a quorum has confirmed.
     pub released: u64,
     /// Releases that too few nodes have confirmed in time.
     pub unverified: u64,
     /// Releases of locks that were lost before. Such a lock also counts as `lost`, unless only its release has shown the loss.
     pub expired: u64,
+    /// Locks that have ended without a verdict, usually because their guards were dropped.
+    pub dropped: u64,
 }
 
 impl Metrics {
+    /// The number of locks that are held now. A lost lock counts until its guard is released or dropped.
+    #[must_use]
+    pub const fn held(&self) -> u64 {
+        let ended = self.released + self.unverified + self.expired + self.dropped;
+        self.acquired.saturating_sub(ended)
+    }
+
     pub(crate) fn count(&mut self, event: LockEvent) {
         match event {
             LockEvent::Acquired { waited, .. } => {
@@ -47,7 +56,7 @@ impl Metrics {
                 self.waited += waited;
             }
             LockEvent::Contended => self.contended += 1,
-            LockEvent::Dropped => {}
+            LockEvent::Dropped => self.dropped += 1,
             LockEvent::Failed => self.failed += 1,
             LockEvent::Lost(_) => self.lost += 1,
             LockEvent::Released(Verdict::ExpiredEarlier) => self.expired += 1,
@@ -62,7 +71,7 @@ impl Metrics {
 impl fmt::Display for Metrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let waited = self.waited.as_secs_f64();
-        let counters: [(&str, &str, &dyn fmt::Display); 10] = [
+        let counters: [(&str, &str, &dyn fmt::Display); 11] = [
             ("acquired", "Locks acquired.", &self.acquired),
             ("contended", "Requests for held locks.", &self.contended),
             ("failed", "Other failed requests.", &self.failed),
@@ -72,6 +81,7 @@ impl fmt::Display for Metrics {
             ("released", "Confirmed releases.", &self.released),
             ("unverified", "Unconfirmed releases.", &self.unverified),
             ("expired", "Releases of lost locks.", &self.expired),
+            ("dropped", "Locks ended without a verdict.", &self.dropped),
             ("waited_seconds", "Time waited for locks.", &waited),
         ];
         for (name, help, value) in counters {
@@ -79,6 +89,8 @@ impl fmt::Display for Metrics {
             writeln!(f, "# TYPE quorlock_{name}_total counter")?;
             writeln!(f, "quorlock_{name}_total {value}")?;
         }
-        Ok(())
+        writeln!(f, "# HELP quorlock_held Locks held now.")?;
+        writeln!(f, "# TYPE quorlock_held gauge")?;
+        writeln!(f, "quorlock_held {}", self.held())
     }
 }

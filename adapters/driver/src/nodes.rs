@@ -115,17 +115,14 @@ impl NodeStatus {
     /// The last state that the client has seen.
     pub(crate) fn last(shared: &Shared, now: Instant) -> Vec<Self> {
         let core = &shared.core;
-        let status = |node| Self::with(core, node, core.problem(now, node));
+        let status = |node| {
+            Some(Self {
+                name: core.name(node)?.to_owned(),
+                problem: core.problem(now, node),
+                warning: core.warning(node),
+            })
+        };
         core.nodes().iter().filter_map(status).collect()
-    }
-
-    /// The state of a node that has this problem.
-    pub(crate) fn with(core: &CoreClient, node: NodeId, problem: Option<Problem>) -> Option<Self> {
-        Some(Self {
-            name: core.name(node)?.to_owned(),
-            problem,
-            warning: core.warning(node),
-        })
     }
 }
 

@@ -286,8 +286,9 @@ impl ClientState {
             if is_new_loss {
                 self.inbox.wake(wakers);
             }
-            if is_open && state.read(LockProgress::was_granted) {
-                shared.report(&state.keys, LockEvent::Dropped, wakers);
+            // `close` tells the waiting callers, so they may get here before the task has the report of the core
+            if is_open && state.read(|it| it.was_granted() || it.ended == Some(LostCause::Closed)) {
+                shared.report_end(state, wakers);
             }
             shared.core.cancel(now, lock);
             shared.locks.is_empty()
@@ -323,10 +324,12 @@ impl ClientState {
         self.inbox.set_open(false);
         for submission in self.inbox.take(Vec::new()) {
             if let Submission::Acquire(_, state) = submission {
+                shared.report_end(&state, &mut wakers);
                 self.outcomes.put(&state, Outcome::Closed, &mut wakers);
             }
         }
-        for (_, state) in shared.locks.drain() {
+        for state in mem::take(&mut shared.locks).into_values() {
+            shared.report_end(&state, &mut wakers);
             state.end(LostCause::Abandoned, &mut wakers);
             self.outcomes.put(&state, Outcome::Closed, &mut wakers);
         }
@@ -442,6 +445,16 @@ impl Shared {
         self.metrics.count(event);
         self.readers
             .send(wakers, || ClientEvent::Lock(keys.clone(), event));
+    }
+
+    /// Reports the end of a lock or a request, in place of an event of the core that will not be delivered.
+    fn report_end(&mut self, state: &LockState, wakers: &mut Wakers) {
+        let event = if state.read(LockProgress::was_granted) {
+            LockEvent::Dropped
+        } else {
+            LockEvent::Failed
+        };
+        self.report(&state.keys, event, wakers);
     }
 
     /// Passes an event on to the tasks that wait for its lock. Returns the state of the lock.

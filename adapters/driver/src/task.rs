@@ -262,12 +262,9 @@ impl Driver {
     ) {
         if let Some((lock, event)) = lock.zip(LockEvent::of(event, &self.client.clock)) {
             shared.report(&lock.keys, event, wakers);
-        } else if let Event::Node(it) = event
-            && let Some(node) = NodeStatus::with(&shared.core, it.node, it.problem.clone())
-        {
-            shared
-                .readers
-                .send(wakers, || ClientEvent::Node(node.clone()));
+        } else if let Event::Node(_) = event {
+            let nodes = || ClientEvent::Nodes(NodeStatus::last(shared, self.client.now()));
+            shared.readers.send(wakers, nodes);
         }
     }
 

@@ -2,8 +2,11 @@
 
 use core::cell::Cell;
 use core::time::Duration;
+use std::sync::Arc;
 
-use quorlock_driver::{Client, ClientEvent, Events, LockEvent, LostCause, Problem, Verdict};
+use quorlock_driver::{
+    Builder, Client, ClientEvent, Events, LockEvent, LostCause, NodeStatus, Problem, Verdict,
+};
 use quorlock_simulation::hosts::Hosts;
 use smol::stream::StreamExt;
 
@@ -67,6 +70,46 @@ fn each_reader_gets_the_events_of_all_locks_in_their_order() {
     });
 }
 
+/// The states of the nodes, until no event comes any more.
+async fn of_nodes(world: &Hosts, events: &mut Events) -> Vec<Vec<NodeStatus>> {
+    let mut seen = Vec::new();
+    while let Some(Some(ClientEvent::Nodes(all))) = within(world, INTERVAL, events.next()).await {
+        seen.push(all);
+    }
+    seen
+}
+
+/// An alarm for a node that does not vote must end when that node has left the cluster.
+#[test]
+fn a_seed_without_slots_disappears_from_the_stream() {
+    let world = Hosts::new(1, 0).cluster();
+    let runtime = world.clone();
+    let builder = Builder::new(|| Ok(Arc::new(runtime)));
+    let client = builder.cluster(["127.0.0.2:1"]).unwrap().build().unwrap();
+    world.clone().run(async move {
+        let seen = of_nodes(&world, &mut client.events()).await;
+        assert_eq!(seen[0][0].name, "127.0.0.2:1");
+        assert_eq!(seen.last(), Some(&client.nodes()));
+        assert!(client.nodes().iter().all(|it| it.name == "127.0.0.1:1"));
+    });
+}
+
+#[test]
+fn each_waiter_of_a_client_that_closes_fails_once() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let _guard = client.lock("key").acquire().await.unwrap();
+        let waiters = [(); 30].map(|()| world.spawn(client.lock("key").acquire()));
+        world.sleep(SECOND).await;
+        client.close(SECOND).await;
+        for waiter in waiters {
+            waiter.await.unwrap_err();
+        }
+        assert_eq!((client.metrics().failed, client.metrics().held()), (30, 0));
+    });
+}
+
 #[test]
 fn the_stream_begins_with_the_nodes_and_reports_their_changes() {
     let world = Hosts::new(3, 0);
@@ -74,17 +117,13 @@ fn the_stream_begins_with_the_nodes_and_reports_their_changes() {
     world.clone().run(async move {
         world.sleep(SECOND).await;
         let mut events = client.events();
-        for node in client.nodes() {
-            assert_eq!(events.next().await, Some(ClientEvent::Node(node)));
-        }
+        assert_eq!(
+            events.next().await,
+            Some(ClientEvent::Nodes(client.nodes()))
+        );
         world.restart_empty(1);
-        let mut problems = Vec::new();
-        while let Some(Some(event)) = within(&world, INTERVAL, events.next()).await {
-            if let ClientEvent::Node(node) = event {
-                assert_eq!(node.name, "127.0.0.1:2");
-                problems.push(node.problem);
-            }
-        }
+        let seen = of_nodes(&world, &mut events).await;
+        let problems: Vec<_> = seen.iter().map(|all| &all[1].problem).collect();
         let is_expected = matches!(
             problems[..],
             [
@@ -125,8 +164,10 @@ fn the_stream_ends_with_the_task_of_the_client() {
         let reader = world.spawn(of_locks(client.events()));
         let _guard = client.lock("key").acquire().await.unwrap();
         world.sleep(SECOND).await;
+        assert!(client.metrics().to_string().ends_with("quorlock_held 1\n"));
         world.drop_task();
-        assert_eq!(reader.await.len(), 1);
+        let seen = reader.await;
+        assert!(matches!(seen[..], [_, (_, LockEvent::Dropped)]), "{seen:?}");
         assert_eq!(client.events().next().await, None);
     });
 }
@@ -175,6 +216,7 @@ fn each_grant_has_one_end_in_the_stream() {
             }
         }
         grants.set(grants.get() + acquired);
+        assert_eq!(metrics.held(), 0, "seed {seed}");
         let counted = (0, metrics.acquired, metrics.lost);
         assert_eq!((held, acquired, lost), counted, "seed {seed}");
         true
