@@ -310,9 +310,9 @@ impl PendingRelease {
                 }
                 // the place in the queue has ended by itself
                 ErrorKind::Transient if self.is_of_waiter() && self.keys_end <= now => {}
-                // each lost round of a waiter leaves a release, and their repeats would flood a proxy that fails all commands
+                // a waiter starts a release after each lost round; repeating all of them would flood a failing proxy
                 ErrorKind::NoScript | ErrorKind::Transient
-                    if error.is_unknown() && self.is_outdated_on(node, now) => {}
+                    if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
                 ErrorKind::NoScript | ErrorKind::Transient => {
                     self.reloaded.remove(node);
                     self.pause(node, now);
@@ -327,10 +327,12 @@ impl PendingRelease {
         false
     }
 
-    /// Whether a node has not granted the lock, and our key would have expired even if the node had run the acquire at its deadline.
-    fn is_outdated_on(&self, node: NodeId, now: Instant) -> bool {
+    /// Whether a node no longer needs the release: it has never granted the lock, there is no next owner, and even a key that was set
+    /// at the deadline of the acquire has expired.
+    fn is_outdated_on(&self, now: Instant, nodes: &Nodes, node: NodeId) -> bool {
+        let has_deadline = nodes.clock_for_deadlines(node).is_some();
         let latest_end = self.keys_end + self.window.until.duration_since(self.window.from);
-        latest_end <= now && !self.held.contains(node) && self.next_owner.is_none()
+        has_deadline && latest_end <= now && !self.held.contains(node) && self.next_owner.is_none()
     }
 
     /// A node has refused the handover that included this release. It gets the release again, at once or after a pause.

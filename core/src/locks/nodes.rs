@@ -133,8 +133,7 @@ impl Locks {
             Instruction::Acquire(claim)
             | Instruction::HandOver { to: claim, .. }
             | Instruction::Repair(claim) => {
-                let at_risk = self.cx.nodes.info(node).is_some_and(|info| !info.can_kill);
-                let clock = self.cx.nodes.clock(node).filter(|_| at_risk);
+                let clock = self.cx.nodes.clock_for_deadlines(node);
                 options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
                 // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
                 if command.operation() == Operation::Repair || claim.owner == Owner::DONE {

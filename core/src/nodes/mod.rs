@@ -451,6 +451,12 @@ impl Nodes {
         self.entries.get(node.index())?.clock.as_ref()
     }
 
+    /// The clock of a node whose acquires have a deadline. They need one if the client can't end its old connections.
+    pub(crate) fn clock_for_deadlines(&self, node: NodeId) -> Option<&ServerClock> {
+        let is_at_risk = self.info(node).is_some_and(|info| !info.can_kill);
+        self.clock(node).filter(|_| is_at_risk)
+    }
+
     fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             // other clocks can clear the node, unless there is a second reason against it

@@ -234,8 +234,17 @@ fn releases_in_outage(world: &mut World, error: &str) -> Vec<Instant> {
 #[test]
 fn after_unknown_errors_a_release_is_repeated_only_while_its_key_may_exist() {
     let error = "ERR upstream timed out";
-    let last_release = |error, was_held| {
-        let mut world = World::new(1);
+    let last_release = |error, can_kill, was_held| {
+        let mut world = guarded(1, RestartCheck::Off);
+        let clock = Some(clock(&world, 0));
+        world.ready_with(
+            0,
+            ServerInfo {
+                can_kill,
+                clock,
+                ..up(9_999)
+            },
+        );
         if was_held {
             let lock = world.hold();
             world.set.release(world.now, lock).unwrap();
@@ -247,14 +256,14 @@ fn after_unknown_errors_a_release_is_repeated_only_while_its_key_may_exist() {
         *releases_in_outage(&mut world, error).last().unwrap()
     };
     // the acquire may run until its deadline, after half a lease
-    let last = last_release(error, false);
-    assert!(
-        (at(TTL * 3 / 2)..at(TTL * 3 / 2 + 1_100)).contains(&last),
-        "{last:?}"
-    );
+    let last = last_release(error, false, false);
+    let expected = at(TTL * 3 / 2)..at(TTL * 3 / 2 + 1_100);
+    assert!(expected.contains(&last), "{last:?}");
+    // with `CLIENT KILL`, the acquire has no deadline
+    assert!(last_release(error, true, false) > at(58_000));
     // a server that is loading, or a replica that takes over, may bring a key back
-    assert!(last_release("LOADING Redis is loading", false) > at(58_000));
-    assert!(last_release(error, true) > at(58_000));
+    assert!(last_release("LOADING Redis is loading", false, false) > at(58_000));
+    assert!(last_release(error, false, true) > at(58_000));
 }
 
 #[test]
