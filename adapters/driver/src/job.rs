@@ -171,7 +171,7 @@ impl Job {
     /// Sets the shortest time between two starts of the job, for hosts that try more often than it should run. The limit is
     /// [`Ttl::MAX`], a little under 50 days.
     ///
-    /// This also gives an exact schedule: put the scheduled time into the name, as in `report@2026-12-29`, and choose a `span` that
+    /// This also gives an exact schedule: put the planned time into the name, as in `report@2026-12-29`, and choose a `span` that
     /// is longer than any delay of a host. Jobs with different names may run at the same time.
     pub const fn at_least(mut self, span: Duration) -> Self {
         (self.done_for, self.is_scheduled) = (span, false);

@@ -8,6 +8,7 @@
 )]
 
 use core::convert::Infallible;
+use core::error::Error;
 use core::pin::pin;
 use core::time::Duration;
 use std::env;
@@ -119,20 +120,26 @@ fn if_a_majority_forgets_the_job_runs_more_often() {
     assert!(!always(|seed| is_done_once(seed, true, &[0, 1])));
 }
 
-/// Whether each tick runs exactly once, although the hosts start it up to three intervals late.
+/// Whether each tick succeeds exactly once, although the hosts start it up to three intervals late. The work of host 0 always fails.
 fn late_hosts_run_each_tick_once(seed: u64, job: fn(&Client, u32) -> Job) -> bool {
     let world = Hosts::new(3, seed);
     let runs = Arc::new(Mutex::new(Vec::new()));
-    let host = |_| {
+    let host = |number: u32| {
         let (world, runs) = (world.clone(), Arc::clone(&runs));
         world.clone().spawn(async move {
             let client = world.builder().build().unwrap();
             for tick in 0..TICKS {
                 let start = INTERVAL * tick + world.random(INTERVAL * 3);
                 world.sleep(start.saturating_sub(world.time())).await;
-                let work = async { runs.lock().unwrap().push(tick) };
+                let report = async {
+                    let run = (number > 0).then(|| runs.lock().unwrap().push(tick));
+                    run.ok_or("the disk is full")
+                };
+                let lock = client.lock("job");
+                let work =
+                    async { Ok::<_, Box<dyn Error + Send + Sync>>(lock.run(report).await??) };
                 // a host that is in doubt skips its run
-                let _result = job(&client, tick).run(client.lock("job").run(work)).await;
+                let _result = job(&client, tick).run(work).await;
             }
         })
     };
