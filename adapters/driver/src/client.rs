@@ -11,7 +11,8 @@ use smallvec::SmallVec;
 
 use crate::events::{ClientEvent, Events};
 use crate::metrics::Metrics;
-use crate::nodes::{self, NodeNames, NodeStatus, NodeWatch, NotReady, named};
+use crate::node_status::NodeStatus;
+use crate::nodes::{self, NodeNames, NodeWatch, NotReady, named};
 use crate::request::Request;
 use crate::runtime::Runtime;
 use crate::shared::{ClientState, Handle};
@@ -177,7 +178,7 @@ impl Client {
     /// ```
     pub fn events(&self) -> Events {
         let mut shared = self.handle.state.lock();
-        let nodes = ClientEvent::Nodes(NodeStatus::last(&shared, self.now()));
+        let nodes = ClientEvent::Nodes(NodeStatus::last(&shared.core, self.now()));
         let first = Some(nodes).filter(|_| !shared.ended);
         shared.readers.add(first)
     }

@@ -35,6 +35,7 @@ mod login;
 mod mailbox;
 mod metrics;
 mod mutex;
+mod node_status;
 mod node_url;
 mod nodes;
 mod relay;
@@ -66,8 +67,9 @@ pub use crate::guard::{ExtendError, ExtendFailure, Extension, Grant, Guard, Lost
 pub use crate::job::{Job, JobRun, JobTurn, Term};
 pub use crate::login::Login;
 pub use crate::metrics::Metrics;
+pub use crate::node_status::NodeStatus;
 pub use crate::node_url::{NodeUrl, UrlError, UrlFault};
-pub use crate::nodes::{NodeNames, NodeStatus, NodeWatch, NotReady};
+pub use crate::nodes::{NodeNames, NodeWatch, NotReady};
 pub use crate::request::Request;
 pub use crate::runtime::{Runtime, Stream, Task, Timer};
 pub use crate::sentinels::Sentinels;

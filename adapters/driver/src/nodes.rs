@@ -4,11 +4,12 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
 
-use quorlock_core::event::{Inspected, Warning};
+use quorlock_core::event::Inspected;
 use quorlock_core::{CommandError, CoreClient, Instant, NodeId, NodeSet, Problem};
 
+use crate::node_status::NodeStatus;
 use crate::runtime::within;
-use crate::shared::{AllNames, ClientState, Shared};
+use crate::shared::{AllNames, ClientState};
 
 /// Names of some nodes of a client. Cheap to clone.
 #[derive(Clone)]
@@ -87,22 +88,11 @@ pub(crate) fn name_of(all: &AllNames, node: NodeId) -> &str {
     all.get(node.index()).map_or("unknown node", String::as_str)
 }
 
-/// The current state of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeStatus {
-    /// The name of the node: its address and database.
-    pub name: String,
-    /// Why it does not vote for new locks. `None` if it votes.
-    pub problem: Option<Problem>,
-    /// A setting of the server that makes locks less safe, or an error with which it has refused locks lately.
-    pub warning: Option<Warning>,
-}
-
 impl NodeStatus {
     /// The present state of all nodes. After the client was closed, none of them votes.
     pub(crate) fn of_all(client: &ClientState) -> Vec<Self> {
         let shared = client.lock();
-        let mut nodes = Self::last(&shared, client.now());
+        let mut nodes = Self::last(&shared.core, client.now());
         if shared.ended {
             let closed = || Problem::Disconnected("the client is closed".into());
             for node in &mut nodes {
@@ -110,19 +100,6 @@ impl NodeStatus {
             }
         }
         nodes
-    }
-
-    /// The last state that the client has seen.
-    pub(crate) fn last(shared: &Shared, now: Instant) -> Vec<Self> {
-        let core = &shared.core;
-        let status = |node| {
-            Some(Self {
-                name: core.name(node)?.to_owned(),
-                problem: core.problem(now, node),
-                warning: core.warning(node),
-            })
-        };
-        core.nodes().iter().filter_map(status).collect()
     }
 }
 
@@ -149,7 +126,10 @@ impl NodeWatch {
             (fresh || changes.closed.is_some()).then_some(fresh.then_some(changes.nodes))
         });
         self.told = news.await?;
-        Some(NodeStatus::last(&self.client.lock(), self.client.now()))
+        Some(NodeStatus::last(
+            &self.client.lock().core,
+            self.client.now(),
+        ))
     }
 }
 

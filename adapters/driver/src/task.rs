@@ -27,7 +27,7 @@ use crate::error::LostCause;
 use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
 use crate::log;
-use crate::nodes::NodeStatus;
+use crate::node_status::NodeStatus;
 use crate::runtime::Timer;
 use crate::shared::{ClientState, Shared};
 use crate::target::Target;
@@ -263,7 +263,7 @@ impl Driver {
         if let Some((lock, event)) = lock.zip(LockEvent::of(event, &self.client.clock)) {
             shared.report(&lock.keys, event, wakers);
         } else if let Event::Node(_) = event {
-            let nodes = || ClientEvent::Nodes(NodeStatus::last(shared, self.client.now()));
+            let nodes = || ClientEvent::Nodes(NodeStatus::last(&shared.core, self.client.now()));
             shared.readers.send(wakers, nodes);
         }
     }
