@@ -125,6 +125,14 @@ impl futures_util::Stream for Events {
     }
 }
 
+impl Drop for Events {
+    fn drop(&mut self) {
+        // the client may have the last reference to the queue, and must not drop a waker under its mutex
+        let waker = locked(&self.0).waker.take();
+        drop(waker);
+    }
+}
+
 impl fmt::Debug for Events {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Events").finish_non_exhaustive()
@@ -181,5 +189,27 @@ impl Readers {
             change(&mut queue);
             wakers.extend(queue.waker.take());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Wake;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_drops_its_own_waker_even_while_the_client_uses_its_queue() {
+        struct Task;
+        impl Wake for Task {
+            fn wake(self: Arc<Self>) {}
+        }
+        let task = Arc::new(Task);
+        let events = Events(Arc::default());
+        let _in_client = Arc::clone(&events.0);
+        let polled = events.poll(&Context::from_waker(&Arc::clone(&task).into()));
+        assert_eq!((polled, Arc::strong_count(&task)), (Poll::Pending, 2));
+        drop(events);
+        assert_eq!(Arc::strong_count(&task), 1);
     }
 }
