@@ -171,6 +171,7 @@ impl Client {
     ///         ClientEvent::Lock(keys, LockEvent::Acquired { waited, .. }) => println!("got {keys} after {waited:?}"),
     ///         ClientEvent::Lock(keys, LockEvent::Lost(cause)) => println!("{keys}: {cause}"),
     ///         ClientEvent::Nodes(all) => println!("{} nodes vote", all.iter().filter(|it| it.problem.is_none()).count()),
+    ///         ClientEvent::Missed(count) => println!("missed {count} events; the nodes are now {:?}", client.nodes()),
     ///         _ => {}
     ///     }
     /// }

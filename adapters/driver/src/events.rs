@@ -27,7 +27,8 @@ pub enum ClientEvent {
     /// The reader was too slow, so this number of events is missing here. [`Client::metrics`](crate::Client::metrics) and
     /// [`Client::nodes`](crate::Client::nodes) are still right.
     Missed(u64),
-    /// A node has changed. This is the state of all nodes, as from [`Client::nodes`](crate::Client::nodes).
+    /// A node has changed. This is the state of all nodes, as from [`Client::nodes`](crate::Client::nodes). The end of the client
+    /// does not count as a change.
     Nodes(Vec<NodeStatus>),
 }
 

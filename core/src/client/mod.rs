@@ -486,7 +486,7 @@ impl CoreClient {
             return;
         }
         let joins = command.is_plain_release();
-        // the keys of one program often differ only at their ends, so this saves most calls of `memcmp`
+        // keys often differ only at their ends, so comparing the last bytes first saves most calls of `memcmp`
         let last = command.keys.first().last();
         let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;
         if joins && !goes_with(&self.releases)

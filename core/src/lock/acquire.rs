@@ -920,7 +920,7 @@ impl Acquisition {
             || self.has_no_node(cx, round, round.may_hold())
     }
 
-    /// Whether an adoption has no node: none `may_hold` its key, and none has shown that it still has the detached lock.
+    /// Whether an adoption has nothing left: no node may have its key, and none is known to have the detached lock.
     pub(super) fn has_no_node(&self, cx: &Context, round: &Round, may_hold: NodeSet) -> bool {
         // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
         // gives that key back, if the release pauses or follows a redirect.
