@@ -29,6 +29,10 @@ const PATIENCE: Duration = Duration::from_mins(1);
 /// How long the caller of `finish` waits for the nodes at most.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting hosts look for the
+/// mark only once a second, or twice in its span, and run the job again if they miss it.
+const LATE_MARK: Duration = Duration::from_secs(2);
+
 /// The pause before a release is sent again to a node that answered with an error. It grows only if no caller waits.
 const RETRY: Backoff = Backoff {
     first: Duration::from_millis(100),
@@ -81,6 +85,8 @@ pub(crate) struct PendingRelease {
     /// If set, the release does not delete the key, but gives it to this owner until this time. The owner is [`Owner::DONE`]
     /// after a finished job, or the detached owner after a failed adoption.
     pub(crate) next_owner: Option<(Owner, Instant)>,
+    /// The next owner gets the key for at least this time; see [`LATE_MARK`]. It is small, because each release has one.
+    shortest_ttl_ms: u16,
     /// Nodes that have given the key to the next owner.
     given: NodeSet,
     /// Nodes that can't give the key to the next owner, so they delete it.
@@ -132,6 +138,7 @@ impl PendingRelease {
             pauses: 0,
             report_to: None,
             next_owner: None,
+            shortest_ttl_ms: 0,
             given: NodeSet::EMPTY,
             only_delete: NodeSet::EMPTY,
             unreplicated: NodeSet::EMPTY,
@@ -150,6 +157,8 @@ impl PendingRelease {
         self.asked = voters;
         self.unsent = voters.difference(left_out);
         self.next_owner = Some((Owner::DONE, until));
+        let shortest = LATE_MARK.min(until.duration_since(now) / 4 * 3);
+        self.shortest_ttl_ms = shortest.as_millis().try_into().unwrap_or(u16::MAX);
         if let Some(report_to) = &mut self.report_to {
             // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away,
             // but no longer: a later answer may show the mark of a second run, which looks like ours.
@@ -192,9 +201,10 @@ impl PendingRelease {
             && deadline > now
             && !give_on.is_empty()
         {
+            let shortest = Duration::from_millis(self.shortest_ttl_ms.into());
             let claim = Claim {
                 owner,
-                ttl: Ttl::nearest(deadline.duration_since(now)),
+                ttl: Ttl::nearest(deadline.duration_since(now).max(shortest)),
                 token: None,
                 deadline,
                 queue: None,

@@ -9,14 +9,15 @@
 
 use core::convert::Infallible;
 use core::error::Error;
+use core::net::SocketAddr;
 use core::pin::pin;
 use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request, RestartCheck,
-    RunError, Verdict,
+    AcquireError, Builder, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request,
+    RestartCheck, RunError, Runtime, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -1386,6 +1387,56 @@ fn a_worker_that_asks_again_at_once_does_not_keep_the_only_free_permit() {
             permit.unwrap().release().await;
         }
     });
+}
+
+/// A client of three nodes, and the addresses by which only this client reaches them.
+fn client_with_own_addresses(world: &Hosts, number: u8) -> (Client, [SocketAddr; 3]) {
+    let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, number], port)));
+    let runtime: Arc<dyn Runtime> = Arc::new(world.clone());
+    let builder = Builder::new(|| Ok(runtime)).nodes(addresses.map(|it| it.to_string()));
+    (builder.unwrap().build().unwrap(), addresses)
+}
+
+/// How often two punctual hosts run a job of 15 s. The first one is cut off for this long at the end of its work, and the second
+/// one sees all nodes all the time. The mark is meant to last for 5 s.
+fn runs_after_an_outage_at_the_end(seed: u64, outage: Duration) -> usize {
+    let world = Hosts::new(3, seed);
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let host = |number: u8| {
+        let (world, runs) = (world.clone(), Arc::clone(&runs));
+        let (client, addresses) = client_with_own_addresses(&world, number);
+        world.clone().spawn(async move {
+            world
+                .sleep(Duration::from_millis(100) * number.into())
+                .await;
+            let work = async {
+                world.sleep(Duration::from_secs(15)).await;
+                if number == 1 {
+                    for address in addresses {
+                        world.partition(address, outage);
+                    }
+                }
+                Ok::<_, Infallible>(())
+            };
+            let job = client.job("job").every(Duration::from_secs(40));
+            let run = job.run(work).await;
+            runs.lock().unwrap().push(run);
+        })
+    };
+    world.run(smol::future::zip(host(1), host(2)));
+    let runs = runs.lock().unwrap();
+    println!("seed {seed}, outage {outage:?}: {runs:?}");
+    let is_done = |run: &&_| matches!(run, Ok(JobRun::Done(())));
+    runs.iter().filter(is_done).count()
+}
+
+#[test]
+fn a_waiting_host_sees_a_mark_that_is_written_late() {
+    for outage in (3_600..5_400).step_by(200).map(Duration::from_millis) {
+        assert!(always(
+            |seed| runs_after_an_outage_at_the_end(seed, outage) <= 1
+        ));
+    }
 }
 
 #[path = "hosts/changes.rs"]
