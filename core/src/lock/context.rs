@@ -327,7 +327,7 @@ impl Context {
             return;
         };
         if acquired == AcquireReply::Granted {
-            release.unreplicated.remove(node);
+            release.on_given(node);
         }
         if let AcquireReply::TooFewReplicas { .. } = acquired
             && let Some((Owner::DONE, _)) = release.next_owner

@@ -257,6 +257,12 @@ impl PendingRelease {
         }
     }
 
+    /// The node has given the key to the next owner. If it already had a mark, it also answers that another owner has the key.
+    pub(crate) const fn on_given(&mut self, node: NodeId) {
+        self.unreplicated.remove(node);
+        self.given.insert(node);
+    }
+
     /// Whether the release leaves the mark of a job, and the time of that mark is not over.
     fn leaves_mark(&self, now: Instant) -> bool {
         matches!(self.next_owner, Some((Owner::DONE, until)) if until > now)

@@ -1439,6 +1439,33 @@ fn a_waiting_host_sees_a_mark_that_is_written_late() {
     }
 }
 
+/// A host is cut off for longer than its lease, so a second host runs the job too, and marks it. The late mark of the first host
+/// finds that mark.
+#[test]
+fn a_late_mark_that_finds_a_mark_is_not_repeated() {
+    let world = Hosts::new(3, 0);
+    let (first, addresses) = client_with_own_addresses(&world, 2);
+    let second = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let job = |client: &Client| client.job("job").at_least(Duration::from_hours(1));
+        let work = async {
+            for address in addresses {
+                world.partition(address, Duration::from_secs(12));
+            }
+            world.sleep(Duration::from_millis(100)).await;
+            Ok::<_, Infallible>(())
+        };
+        let run = job(&first).run(work).await.unwrap();
+        assert_eq!(run, JobRun::DoneUnmarked(()));
+        let run = job(&second).run(async { Ok::<_, Infallible>(()) }).await;
+        assert_eq!(run.unwrap(), JobRun::Done(()));
+        world.sleep(Duration::from_secs(10)).await;
+        assert_eq!(second.unlock("job").await.unwrap().holder, Holder::Free);
+        world.sleep(Duration::from_secs(2)).await;
+        assert_eq!(second.inspect("job").await.unwrap().holder, Holder::Free);
+    });
+}
+
 #[path = "hosts/changes.rs"]
 mod changes;
 #[path = "hosts/events.rs"]
