@@ -49,7 +49,8 @@ fn i18_nodes_may_refuse_commands() {
 /// Of two clients with the same ticket, at most one gets the lock, whatever goes wrong.
 #[test]
 fn i18_locks_are_passed_on() {
-    sweep_all_events(Profile::Tickets, seeds(800_000, 2 * SEEDS));
+    // stale writes are rare here
+    sweep_all_events(Profile::Tickets, seeds(800_000, 4 * SEEDS));
 }
 
 /// Clients join the commands of many locks, write them in pieces, and close at any time.
