@@ -206,7 +206,8 @@ impl Locks {
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
-    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s.
+    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s. A mark that is sent late
+    /// may last up to 2 s longer than `span`.
     ///
     /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
     ///
