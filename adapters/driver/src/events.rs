@@ -170,6 +170,9 @@ impl Readers {
 
     /// Gives each reader an event. Calls `event` only if there are readers.
     pub(crate) fn send(&self, wakers: &mut Wakers, event: impl Fn() -> ClientEvent) {
+        if self.0.is_empty() {
+            return;
+        }
         self.change(wakers, |queue| {
             if queue.events.len() >= Events::CAPACITY {
                 queue.events.pop_front();
