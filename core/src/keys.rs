@@ -124,13 +124,22 @@ impl From<Bytes> for Keys {
     }
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021 = x^12 + x^5 + 1, not reflected. Continues from `crc`, which is 0 at first. The shifts divide
-/// eight bits at a time.
+/// CRC-16/XMODEM: polynomial 0x1021 = x^12 + x^5 + 1, not reflected. Continues from `crc`, which is 0 at first.
+#[expect(clippy::indexing_slicing, reason = "each index is a byte")]
 pub(crate) fn crc16(crc: u16, bytes: &[u8]) -> u16 {
+    /// The checksum of each single byte. The shifts divide eight bits at a time.
+    static OF_BYTE: [u16; 256] = {
+        let (mut table, mut byte) = ([0; 256], 0_u16);
+        while byte < 256 {
+            let quotient = byte ^ (byte >> 4);
+            table[byte as usize] = (quotient << 12) ^ (quotient << 5) ^ quotient;
+            byte += 1;
+        }
+        table
+    };
     bytes.iter().fold(crc, |crc, byte| {
-        let high = (crc >> 8) ^ u16::from(*byte);
-        let quotient = high ^ (high >> 4);
-        (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
+        let [high, _] = crc.to_be_bytes();
+        (crc << 8) ^ OF_BYTE[usize::from(high ^ byte)]
     })
 }
 
