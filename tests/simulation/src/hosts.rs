@@ -188,13 +188,19 @@ impl Hosts {
         nodes[new].node.restore(&keys);
     }
 
+    /// A builder for a client in this world. The caller adds the nodes.
+    #[must_use]
+    pub fn empty_builder(&self) -> Builder {
+        let runtime = self.clone();
+        Builder::new(|| Ok(Arc::new(runtime) as Arc<dyn Runtime>))
+    }
+
     /// A builder for a client of all nodes.
     #[must_use]
     pub fn builder(&self) -> Builder {
-        let runtime = self.clone();
         let nodes = self.state().nodes.len();
         let urls = (1..=nodes).map(|port| format!("redis://127.0.0.1:{port}"));
-        let builder = Builder::new(|| Ok(Arc::new(runtime) as Arc<dyn Runtime>));
+        let builder = self.empty_builder();
         if self.state().nodes[0].node.cluster().is_some() {
             return builder.cluster(urls).expect("URLs");
         }

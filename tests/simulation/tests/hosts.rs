@@ -16,8 +16,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Builder, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request,
-    RestartCheck, RunError, Runtime, Verdict,
+    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request, RestartCheck,
+    RunError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -1392,8 +1392,9 @@ fn a_worker_that_asks_again_at_once_does_not_keep_the_only_free_permit() {
 /// A client of three nodes, and the addresses by which only this client reaches them.
 fn client_with_own_addresses(world: &Hosts, number: u8) -> (Client, [SocketAddr; 3]) {
     let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, number], port)));
-    let runtime: Arc<dyn Runtime> = Arc::new(world.clone());
-    let builder = Builder::new(|| Ok(runtime)).nodes(addresses.map(|it| it.to_string()));
+    let builder = world
+        .empty_builder()
+        .nodes(addresses.map(|it| it.to_string()));
     (builder.unwrap().build().unwrap(), addresses)
 }
 

@@ -7,8 +7,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Builder, Client, Fairness, Fencing, FencingToken, Guard, JobRun, Quorum,
-    RestartCheck, RunError, Runtime, Ttl,
+    AcquireError, Client, Fairness, Fencing, FencingToken, Guard, JobRun, Quorum, RestartCheck,
+    RunError, Ttl,
 };
 use quorlock_simulation::hosts::Hosts;
 
@@ -77,8 +77,7 @@ fn address(host: usize, node: usize) -> SocketAddr {
 fn client(world: &Hosts, host: usize, settings: &str) -> (Client, Duration) {
     let mut words = settings.split(' ');
     let urls = nodes(words.next().unwrap()).map(|node| address(host, node).to_string());
-    let runtime: Arc<dyn Runtime> = Arc::new(world.clone());
-    let builder = Builder::new(|| Ok(runtime)).nodes(urls).unwrap();
+    let builder = world.empty_builder().nodes(urls).unwrap();
     let (mut builder, mut ttl) = (builder.max_ttl(Ttl::from_millis(2_000)), 2 * SECOND);
     for word in words {
         match word {

@@ -2,10 +2,9 @@
 
 use core::cell::Cell;
 use core::time::Duration;
-use std::sync::Arc;
 
 use quorlock_driver::{
-    Builder, Client, ClientEvent, Events, LockEvent, LostCause, NodeStatus, Problem, Verdict,
+    Client, ClientEvent, Events, LockEvent, LostCause, NodeStatus, Problem, Verdict,
 };
 use quorlock_simulation::hosts::Hosts;
 use smol::stream::StreamExt;
@@ -83,8 +82,7 @@ async fn of_nodes(world: &Hosts, events: &mut Events) -> Vec<Vec<NodeStatus>> {
 #[test]
 fn a_seed_without_slots_disappears_from_the_stream() {
     let world = Hosts::new(1, 0).cluster();
-    let runtime = world.clone();
-    let builder = Builder::new(|| Ok(Arc::new(runtime)));
+    let builder = world.empty_builder();
     let client = builder.cluster(["127.0.0.2:1"]).unwrap().build().unwrap();
     world.clone().run(async move {
         let seen = of_nodes(&world, &mut client.events()).await;
