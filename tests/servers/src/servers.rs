@@ -370,6 +370,13 @@ impl Server {
         Duration::from_secs(seconds.parse().expect("a number of seconds"))
     }
 
+    /// Whether it runs Valkey instead of Redis.
+    #[must_use]
+    pub fn is_valkey(&self) -> bool {
+        let info = Connection::to(self).call(&["INFO", "server"]);
+        String::from_utf8_lossy(info.bytes()).contains("valkey_version")
+    }
+
     /// A field of a section of `INFO`.
     ///
     /// Panics if there is no such field.

@@ -16,8 +16,8 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_driver::{
-    Backoff, Builder, Client, Guard, Holder, Problem, Replication, RestartCheck, Timing, Ttl,
-    Verdict,
+    Backoff, Builder, Client, Fairness, Guard, Holder, Problem, Replication, Request, RestartCheck,
+    Timing, Ttl, Verdict,
 };
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::MAX_TTL;
@@ -41,6 +41,15 @@ on_each_make!(
     a_waiter_follows_the_slot,
     servers_that_are_no_cluster_grant_nothing
 );
+
+mod atomically {
+    use super::{a_slot_moves_under_a_hundred_clients_at_once, holders_and_waiters_follow_a_slot};
+
+    quorlock_tests::on_each_make!(newer than Redis 7:
+        a_slot_moves_under_a_hundred_clients_at_once,
+        holders_and_waiters_follow_a_slot,
+    );
+}
 
 /// Longer than a failover, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -145,7 +154,22 @@ const REST: Duration = Duration::from_millis(400);
 /// How long the test runs, unless `QUORLOCK_CHAOS_SECONDS` is set.
 const SECONDS: u64 = 4;
 
+/// On a busy machine, the test runs longer, until the slot has moved this often.
+const LEAST_MOVES: u32 = 4;
+
 fn a_slot_moves_under_a_hundred_clients(plain: &Options) {
+    move_under_load(plain, |cluster, slot, places| {
+        // moving a slot with few keys takes some milliseconds
+        cluster.move_slot(slot, places, || thread::sleep(Duration::from_millis(20)));
+    });
+}
+
+fn a_slot_moves_under_a_hundred_clients_at_once(plain: &Options) {
+    move_under_load(plain, Cluster::move_slot_atomically);
+}
+
+/// Moves a slot from primary to primary while many clients compete for its keys.
+fn move_under_load(plain: &Options, move_slot: fn(&Cluster, u16, [usize; 2])) {
     let _turn = turn::take();
     let cluster = Cluster::start(plain);
     let clients: Vec<_> = (0..CLIENTS).map(|_| client_of(&cluster[..1])).collect();
@@ -175,12 +199,9 @@ fn a_slot_moves_under_a_hundred_clients(plain: &Options) {
         let end = Instant::now() + Duration::from_secs(seconds);
         let mut moves = 0;
         let mut at = home_of(slot);
-        while Instant::now() < end {
+        while Instant::now() < end || moves < LEAST_MOVES {
             let next = (at + 1) % PRIMARIES;
-            // moving a slot with few keys takes some milliseconds
-            cluster.move_slot(slot, [at, next], || {
-                thread::sleep(Duration::from_millis(20));
-            });
+            move_slot(&cluster, slot, [at, next]);
             at = next;
             moves += 1;
             thread::sleep(REST);
@@ -189,11 +210,7 @@ fn a_slot_moves_under_a_hundred_clients(plain: &Options) {
         working.join().unwrap();
         moves
     });
-    println!(
-        "{} tenures in {seconds} s, and {moves} moves of the slot",
-        history.len()
-    );
-    assert!(moves > 3, "{moves} moves");
+    println!("{} holds, and {moves} moves of the slot", history.len());
     assert!(history.len() > CLIENTS, "{} tenures", history.len());
     history.assert_exclusive();
     assert_eq!(history.disorders(), []);
@@ -264,6 +281,40 @@ fn a_job_is_marked_while_its_slot_moves(plain: &Options) {
     });
     let holder = smol::block_on(client.inspect(key(0))).unwrap().holder;
     assert!(matches!(holder, Holder::Done(_)), "{holder:?}");
+}
+
+/// A fair lock, a lock of two keys and the mark of a job move in one step. The waiters keep their order.
+fn holders_and_waiters_follow_a_slot(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    let [holder, first, second] = [(); 3].map(|()| client_of(&cluster[..1]));
+    let slot = slot_of(&cluster[0], &key(0));
+    let from = home_of(slot);
+    let take = |request: Request| smol::block_on(request.ttl(LEASE).acquire_within(PATIENCE));
+    let in_turn = |client: &Client| take(client.lock(key(0)).fairness(Fairness::QUEUE)).unwrap();
+    let fair = in_turn(&holder);
+    let pair = take(holder.lock_all([key(1), key(2)])).unwrap();
+    smol::block_on(take(holder.lock(key(3))).unwrap().finish(PATIENCE));
+    thread::scope(|scope| {
+        let waiters = [&first, &second].map(|client| {
+            let waiter = scope.spawn(|| in_turn(client).token());
+            thread::sleep(SETTLED);
+            waiter
+        });
+        cluster.move_slot_atomically(slot, [from, (from + 1) % PRIMARIES]);
+        let mut tokens = vec![fair.token()];
+        for guard in [pair, fair] {
+            smol::block_on(guard.extend(LEASE)).unwrap();
+            let release = smol::block_on(guard.release());
+            assert_eq!(release.verdict, Verdict::Verified, "{release}");
+        }
+        let released = Instant::now();
+        tokens.extend(waiters.map(|waiter| waiter.join().unwrap()));
+        assert!(released.elapsed() < SOON, "{:?}", released.elapsed());
+        assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+    });
+    let job = smol::block_on(holder.inspect(key(3))).unwrap().holder;
+    assert!(matches!(job, Holder::Done(_)), "{job:?}");
 }
 
 /// Keys of one slot.
@@ -393,9 +444,7 @@ fn only_a_replica_of_valkey_knows_that_a_key_has_moved(plain: &Options) {
     let rival = confirmed();
     let second = smol::block_on(rival.lock(KEY).acquire_within(SOON));
     assert!(guard.is_held());
-    let info = Connection::to(&cluster[replica]).call(&["INFO", "server"]);
-    let is_valkey = String::from_utf8_lossy(info.bytes()).contains("valkey_version");
-    assert_eq!(second.is_err(), is_valkey, "{second:?}");
+    assert_eq!(second.is_err(), cluster[replica].is_valkey(), "{second:?}");
 }
 
 // --- Waiters ---

@@ -178,6 +178,28 @@ impl Cluster {
         }
     }
 
+    /// Moves a slot with all its keys in one step, and waits until both primaries know that. Redis 7 can't do this.
+    pub fn move_slot_atomically(&self, slot: u16, [from, to]: [usize; 2]) {
+        let (number, to_id) = (slot.to_string(), node_id(&self[to]));
+        let (place, words) = if self[to].is_valkey() {
+            let range = ["MIGRATESLOTS", "SLOTSRANGE", &number, &number];
+            (from, [&range[..], &["NODE", &to_id]].concat())
+        } else {
+            (to, vec!["MIGRATION", "IMPORT", &number, &number])
+        };
+        let command = [&["CLUSTER"], &words[..]].concat();
+        // a node refuses the command until it knows of an earlier move of this slot
+        await_that("a node begins to move the slot", || {
+            let reply = Connection::to(&self[place]).call(&command);
+            !matches!(reply.value(), Value::Error(_))
+        });
+        for place in [to, from] {
+            await_that("the slot has moved", || {
+                owner_of(&self[place], slot) == Some(to_id.clone())
+            });
+        }
+    }
+
     /// Disconnects the replica of a primary and keeps it out. New clients can't connect either, but open connections stay.
     pub fn silence(&self, primary: usize) {
         let mut connection = Connection::to(&self[primary]);
@@ -242,6 +264,19 @@ pub fn home_of(slot: u16) -> usize {
 
 fn node_id(server: &Server) -> String {
     text(server, "MYID")
+}
+
+/// The id of the primary that has this slot, as far as `server` knows.
+fn owner_of(server: &Server, slot: u16) -> Option<String> {
+    let has_slot = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&slot))
+    };
+    let nodes = text(server, "NODES");
+    // the slots of a node follow eight other fields
+    let mut lines = nodes.lines().map(|line| line.split(' '));
+    let mut owner = lines.find(|fields| fields.clone().skip(8).any(has_slot))?;
+    owner.next().map(str::to_owned)
 }
 
 /// A line of `CLUSTER INFO`.

@@ -70,7 +70,7 @@ impl fmt::Display for Make {
 /// plain server. Redis 7 speaks RESP2 and the others RESP3, so that each function runs with both. Tests that don't choose a
 /// server run on Redis 7 with RESP3.
 ///
-/// With `newest protocol:` before the functions, all servers speak RESP3.
+/// With `newest protocol:` before the functions, all servers speak RESP3. `newer than Redis 7:` leaves that server out.
 ///
 /// ```
 /// use quorlock_tests::connection::Connection;
@@ -96,6 +96,9 @@ macro_rules! on_each_make {
     };
     (@all $protocol:ident $($test:ident)+) => {
         $crate::on_each_make!(@on redis7 Redis7 $protocol $($test)+);
+        $crate::on_each_make!(newer than Redis 7: $($test),+);
+    };
+    (newer than Redis 7: $($test:ident),+ $(,)?) => {
         $crate::on_each_make!(@on redis8 Redis8 Resp3 $($test)+);
         $crate::on_each_make!(@on valkey9 Valkey9 Resp3 $($test)+);
     };
