@@ -15,8 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use clap::builder::{
-    BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, StyledStr,
-    TypedValueParser,
+    BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, TypedValueParser,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -75,7 +74,8 @@ impl Cli {
         let mut command = Self::command().mut_subcommands(subcommand);
         let without_key = command.clone().mut_subcommand("run", without_key);
         let parsed = without_key.try_get_matches_from(&line);
-        let parsed = parsed.or_else(|_| command.try_get_matches_from_mut(&line));
+        let parsed = parsed.or_else(|_| command.clone().try_get_matches_from(&line));
+        let parsed = parsed.map_err(|error| name_variables(error, command.clone(), &line));
         let parsed = parsed.map_err(|error| {
             let mut quoted = error.context().map(|(_, word)| word.to_string());
             let stray = quoted.find_map(|word| stray(word.as_bytes()));
@@ -84,7 +84,7 @@ impl Cli {
         });
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
-            .map_err(|error| name_variable(error.format(&mut command), &command, &line))
+            .map_err(|error| error.format(&mut command))
     }
 
     /// Checks KEY and CMD, and applies the options that stand for other ones.
@@ -180,42 +180,43 @@ fn without_key(run: clap::Command) -> clap::Command {
         .mut_arg("command", |command| command.allow_hyphen_values(false))
 }
 
-/// Names the environment variables that may have caused an error.
-fn name_variable(
+/// Names the environment variables that have caused an error of `command`. It leaves out one variable after the other, and names
+/// those without which a part of the error goes away.
+fn name_variables(
     mut error: clap::Error,
-    command: &clap::Command,
+    mut command: clap::Command,
     line: &[OsString],
 ) -> clap::Error {
-    let invalid = error.get(ContextKind::InvalidArg);
-    let lacks_option = error.kind() == ErrorKind::MissingRequiredArgument
-        && invalid.is_some_and(|it| it.to_string().starts_with("--"));
-    // an option that needs the missing one is only in the line of usage
-    let blamed: &[ContextKind] = if lacks_option {
-        &[ContextKind::Usage]
-    } else {
-        &[ContextKind::InvalidArg, ContextKind::PriorArg]
-    };
-    let blamed = blamed.iter().filter_map(|kind| error.get(*kind));
-    let blamed = blamed
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(" ");
-    let tip = |arg: &Arg| {
-        let (option, variable) = (format!("--{}", arg.get_long()?), arg.get_env()?);
-        let mut words = blamed.split([' ', ',']);
-        let is_given = line
-            .iter()
-            .any(|it| it.as_bytes().starts_with(option.as_bytes()));
-        let is_set = !is_given && env::var_os(variable).is_some();
-        let tip = format!("{option} comes from the variable {}", variable.display());
-        (is_set && words.any(|word| word == option)).then_some(tip)
+    let blamed = |error: &clap::Error| {
+        let lists = [ContextKind::InvalidArg, ContextKind::PriorArg].map(|kind| error.get(kind));
+        let lists = lists.iter().flatten().map(|list| format!("{list} "));
+        let text: String = lists.collect();
+        let words = text.split([' ', ',']).map(str::to_owned);
+        words.collect::<BTreeSet<_>>()
     };
     let options = command
         .get_subcommands()
         .flat_map(clap::Command::get_arguments);
-    let tips: BTreeSet<String> = options.filter_map(tip).collect();
+    let names = |arg: &Arg| Some((arg.get_long()?.to_owned(), arg.get_env()?.to_owned()));
+    let mut tips = Vec::new();
+    for (option, variable) in options.filter_map(names).collect::<BTreeSet<_>>() {
+        if env::var_os(&variable).is_none() {
+            continue;
+        }
+        let unset = |arg: Arg| match arg.get_env() {
+            Some(name) if name == variable => arg.env(Resettable::Reset),
+            _ => arg,
+        };
+        let without = command.clone().mut_subcommands(|it| it.mut_args(unset));
+        let parsed = without.clone().try_get_matches_from(line);
+        let other = parsed.err().filter(|other| other.kind() == error.kind());
+        if other.is_some_and(|other| blamed(&other).is_superset(&blamed(&error))) {
+            command = without;
+        } else {
+            tips.push(format!("--{option} comes from the variable {}", variable.display()).into());
+        }
+    }
     if !tips.is_empty() {
-        let tips = tips.into_iter().map(StyledStr::from).collect();
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error

@@ -362,11 +362,30 @@ fn a_conflict_or_a_missing_key_names_no_unrelated_variable() {
         command.env("QUORLOCK_CLUSTER", "1").args(line.split(' '));
         let outcome = outcome(command);
         assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
-        let named: Vec<&str> = outcome
-            .stderr
-            .lines()
-            .filter_map(|it| Some(it.split_once("from the variable ")?.1))
-            .collect();
-        assert_eq!(named, expected, "{}", outcome.stderr);
+        assert_eq!(named_variables(&outcome.stderr), expected, "{line}");
     }
+}
+
+#[test]
+fn a_missing_option_names_only_the_variable_that_needs_it() {
+    let login = ["QUORLOCK_USER", "QUORLOCK_PASSWORD_FILE"];
+    for (line, variables, expected) in [
+        ("run key true", &login[..1], &login[..1]),
+        ("run --replica-timeout 1s key true", &[], &[]),
+        ("unlock", &login, &[]),
+    ] {
+        let mut command = quorlock();
+        command.env("QUORLOCK_FAIR", "1").args(line.split(' '));
+        command.envs(variables.iter().map(|name| (name, "a")));
+        let outcome = outcome(command);
+        assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
+        assert_eq!(named_variables(&outcome.stderr), expected, "{line}");
+    }
+}
+
+fn named_variables(stderr: &str) -> Vec<&str> {
+    let tips = stderr
+        .lines()
+        .filter_map(|it| it.split_once("from the variable "));
+    tips.map(|(_, variable)| variable).collect()
 }
