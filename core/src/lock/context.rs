@@ -271,7 +271,9 @@ impl Context {
     /// The nodes that do not get the mark of a job. A mark waits a minute for a node that is down or silent. If many releases are
     /// open, only nodes that `may_hold` our key are worth the wait.
     pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
-        let absent = group.voters.difference(self.nodes.voting.union(may_hold));
+        let absent = group
+            .voters
+            .difference(self.nodes.responsive.union(may_hold));
         if self.is_crowded() && group.suffices_without(absent) {
             absent
         } else {

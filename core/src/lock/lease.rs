@@ -261,7 +261,7 @@ impl Lease {
             lease.upkeep.asked_again = round.asked_again;
         }
         // a node in quarantine was not asked, but it accepts a repair
-        let quarantined = cx.nodes.voting.difference(cx.nodes.granting);
+        let quarantined = cx.nodes.responsive.difference(cx.nodes.granting);
         if !round.refused.is_empty() || !missing.intersection(quarantined).is_empty() {
             lease.renew_early(cx);
         } else if !round.failed.intersection(cx.busy).is_empty() {
@@ -664,7 +664,7 @@ impl Lease {
     /// Takes the lock again on nodes that have lost the key, or were down before. This is safe because a quorum has just
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repaired node never counts as a vote.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
-        let nodes = nodes.intersection(cx.nodes.voting);
+        let nodes = nodes.intersection(cx.nodes.responsive);
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
         self.upkeep.reloaded = self.upkeep.reloaded.difference(nodes);
@@ -726,7 +726,7 @@ impl Lease {
 
     /// A node votes again while the lock is held.
     pub(crate) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
-        let votes = cx.nodes.voting.contains(node);
+        let votes = cx.nodes.responsive.contains(node);
         // a node that imports the key does not have its slot yet
         let imports = |it: &mut Renewal| it.redirects.asking && it.group.voters.contains(node);
         let is_voter = cx.topology.concerns(self.keys.first(), node)

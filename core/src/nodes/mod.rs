@@ -77,7 +77,7 @@ pub(crate) struct Nodes {
     /// Connected nodes, including stalled ones.
     pub(crate) connected: NodeSet,
     /// Connected nodes that are not stalled, whether or not they vote for new locks. They get repairs.
-    pub(crate) voting: NodeSet,
+    pub(crate) responsive: NodeSet,
     /// Nodes that are asked for new locks.
     pub(crate) granting: NodeSet,
     /// Nodes that grant a free lock without a script.
@@ -166,7 +166,7 @@ impl Nodes {
         Self {
             members: NodeSet::first(count),
             connected: NodeSet::EMPTY,
-            voting: NodeSet::EMPTY,
+            responsive: NodeSet::EMPTY,
             granting: NodeSet::EMPTY,
             plain: NodeSet::EMPTY,
             can_push: NodeSet::EMPTY,
@@ -199,7 +199,7 @@ impl Nodes {
         let sets = [
             &mut self.members,
             &mut self.connected,
-            &mut self.voting,
+            &mut self.responsive,
             &mut self.granting,
             &mut self.plain,
             &mut self.can_push,
@@ -597,11 +597,11 @@ impl Nodes {
         let Some(entry) = self.entries.get(node.index()) else {
             return;
         };
-        let voting = entry.problem.is_none();
-        let granting = voting && entry.trust == Trust::Trusted;
-        let awaited =
-            entry.problem == Some(Problem::Connecting) || voting && entry.trust == Trust::Arming;
-        put(&mut self.voting, node, voting);
+        let responsive = entry.problem.is_none();
+        let granting = responsive && entry.trust == Trust::Trusted;
+        let awaited = entry.problem == Some(Problem::Connecting)
+            || responsive && entry.trust == Trust::Arming;
+        put(&mut self.responsive, node, responsive);
         put(&mut self.granting, node, granting);
         put(&mut self.awaited, node, awaited);
     }
