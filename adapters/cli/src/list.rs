@@ -77,7 +77,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                     }
                 }
             }
-            // only once, because a list of many clients blocks each server
+            // ask once for all locks, because `CLIENT LIST` blocks a server with many clients
             let locks = held.iter().map(|(_, status)| status);
             observer.find_holders(locks).await;
             for (key, status) in held {

@@ -241,7 +241,7 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     }
     let failed = |files: &dyn Display, error| {
         if let TlsError::File(..) | TlsError::TextForFile = error {
-            // the first error names its file, and the second one must not
+            // `File` already names the file. With `TextForFile`, the name may be a private key.
             Failed::usage(error)
         } else {
             Failed::usage(format!("{files}: {error}"))

@@ -120,7 +120,7 @@ pub enum AcquireError {
 }
 
 impl AcquireError {
-    /// Whether another try is wrong: it would fail in the same way, or it could run a job twice.
+    /// Whether you should give up: another try would fail in the same way, or it could run a job twice.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         matches!(

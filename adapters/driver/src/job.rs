@@ -178,8 +178,8 @@ impl Job {
         self
     }
 
-    /// While another host runs the job, [`acquire_within`](Self::acquire_within) starts its `patience` afresh each time that it
-    /// ends. It stops doing so after `span`.
+    /// Lets [`acquire_within`](Self::acquire_within) wait beyond its `patience` while another host runs the job. Each time that
+    /// `patience` runs out, it starts afresh, until `span` has passed.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -338,7 +338,7 @@ impl Job {
             Err(AcquireError::Contended { .. } | AcquireError::Expired { .. }) => {
                 self.running_at(began)
             }
-            // this host has seen nothing, and the other hosts have started the job at about the same time
+            // the nodes have told this host nothing, but other hosts start a scheduled job at about the same time
             Err(_) if self.is_scheduled && !self.done_for.is_zero() => {
                 Some(Doubt::new(began, self.done_for, Box::default()))
             }
@@ -447,8 +447,8 @@ impl Job {
     }
 }
 
-/// Enough nodes may have the mark of a job without this host knowing it. So this host must not run the job if it gets the
-/// lock after these marks may have expired.
+/// This host can't rule out that a quorum has the mark of the job. Once these marks may have expired, a free lock proves nothing,
+/// so this host must not run the job.
 struct Doubt {
     /// When the first mark expires, at the earliest.
     marks_end: Instant,

@@ -14,8 +14,8 @@ use quorlock_core::Credentials;
 pub struct Login {
     /// The user name and password.
     pub credentials: Credentials,
-    /// The connection asks for new credentials after this time. If it gets none, it goes on with these, and soon asks again.
-    /// `None` if these do not expire.
+    /// After this time, the connection asks for new credentials. If that fails, it keeps the old ones and soon asks again. `None`
+    /// if the credentials do not expire.
     pub renew_after: Option<Duration>,
 }
 

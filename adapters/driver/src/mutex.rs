@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-/// The lints forbid panics in our own code under a mutex, but the socket of a runtime may panic there. Even then, the core can end
-/// all locks by its timers.
+/// Locks a mutex, even if it is poisoned. Our own code does not panic under a mutex, but the socket of a runtime may. Even then,
+/// the core can end all locks by its timers.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

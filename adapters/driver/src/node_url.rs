@@ -384,7 +384,7 @@ fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), UrlFau
     let parameters = query.split('&').filter(|text| !text.is_empty());
     parameters.map(|text| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        // errors show an unknown name, and a password without `pass=` would be one
+        // Errors quote unknown names. So hide any name that may be a password without `pass=`.
         let in_word = |it: u8| it.is_ascii_alphanumeric() || b"-._".contains(&it);
         let has_value = !value.trim_end_matches('=').is_empty();
         let is_name = PARAMETERS.contains(&name) || has_value && name.bytes().all(in_word);

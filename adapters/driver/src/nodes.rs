@@ -175,8 +175,8 @@ pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
     true
 }
 
-/// Waits for connections that the answer `found` has lacked: the first ones of a new client, or the one to a new primary of a
-/// cluster. Returns whether there were any, so that the caller should ask again.
+/// Waits for the connections that were missing when the nodes gave the answer `found`. These are the first ones of a new client, or
+/// the one to a new primary of a cluster. Returns true if the caller should ask again.
 pub(crate) async fn missing_connections(
     state: &Arc<ClientState>,
     key: &[u8],

@@ -218,7 +218,7 @@ impl Sentinels {
                     deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
                 }
             }
-            // a minority for another primary may be stale, and the majority may be slower than any grace
+            // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
             let named = primaries(&said);
             if let Some((_, best)) = best(&named)
                 && newest.endpoint().is_some_and(|it| it != best.endpoint)
@@ -265,8 +265,8 @@ fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
 }
 
 impl PrimaryWatch {
-    /// Waits until a sentinel names another primary, and returns an error that says so. That counts if this primary has a higher
-    /// [`rank`], or the sentinel has named ours before. Any other sentinel has probably missed a failover.
+    /// Waits until a sentinel names another primary, and returns an error that says so. The new primary must have a higher
+    /// [`rank`], or the sentinel must have named ours before. Any other sentinel has probably missed a failover.
     pub(crate) async fn moved(&mut self) -> io::Error {
         while let Some((place, answer)) = self.answers.next().await {
             let Ok(named) = answer else { continue };

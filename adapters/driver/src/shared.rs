@@ -113,7 +113,8 @@ pub(crate) struct Shared {
     pub(crate) readers: Readers,
     /// Lost locks that the task has yet to log. The drop of a guard can't log: the thread's subscriber may be gone by then.
     pub(crate) losses: Vec<(Keys, LostCause)>,
-    /// The keys for which the log has warned of a guard of this client, and until when it does not repeat these warnings.
+    /// The keys for which the log has said that a request waits for a guard of its own client. It does not repeat that before this
+    /// time.
     warned: (FxHashSet<Keys>, Instant),
     /// All locks that have not ended.
     locks: FxHashMap<LockId, Arc<LockState>>,

@@ -106,7 +106,7 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     }
     seen?.check(SHORT, Mistake::NotRenewed)?;
     try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
-    // The loop renews in time, as we know now. If it does not with a frozen node, it waits for that node.
+    // So far, the loop has renewed in time. If it is late with one frozen node, it must be waiting for that node.
     let servers = &start(3)?;
     let (seen, _) = with_thaw(servers, frozen, |_until_the_end| {
         try_once(&mut run, servers, LONG, |servers| {

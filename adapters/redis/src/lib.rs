@@ -289,7 +289,7 @@ impl<C: Connection> Stream for Commands<C> {
 fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> {
     let now = match info.extract_error().map(from_redis_value::<InfoDict>) {
         Ok(info) => info.ok().and_then(|info| info.get::<String>("run_id")),
-        // the server is busy, for example, and may have restarted before that
+        // an error such as `BUSY` may hide a restart of the server
         Err(error) if first.get().is_some() => return Err(io::Error::other(error)),
         Err(_) => None,
     };

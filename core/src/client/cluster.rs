@@ -151,7 +151,7 @@ impl CoreClient {
         if is_overtaken && !is_first {
             return;
         }
-        // a seed may be cut off, so the primaries decide as long as they serve a lock
+        // A seed may be cut off from the cluster. So ignore its map while the client holds a lock and can reach a primary.
         let is_doubtful = cluster.doubtful.difference(cluster.owners).contains(node);
         let reaches_primary = !cluster.owners.intersection(ready).is_empty();
         if is_doubtful && reaches_primary && self.locks.table.holds_lock() {
@@ -185,7 +185,8 @@ impl CoreClient {
             if !is_old {
                 whole &= self.retire(others);
             } else if is_first {
-                // A dead seed would make each map old. The other seeds stay, because they may know more.
+                // Drop dead seeds: each failure to connect would make the next map look outdated. The other seeds stay, because
+                // they may know more.
                 let is_dead =
                     |node: &NodeId| self.links.get(node.index()).is_some_and(|it| !it.is_open());
                 self.retire(others.iter().filter(is_dead).collect());
@@ -259,7 +260,7 @@ impl CoreClient {
     }
 }
 
-/// Stores the value for a node, either in a new place at the end or in that of a former node.
+/// Stores the value at the index of a node. It replaces the value of a former node, or is appended.
 fn place<T>(places: &mut Vec<T>, node: NodeId, value: T) {
     match places.get_mut(node.index()) {
         Some(place) => *place = value,

@@ -81,7 +81,7 @@ impl CoreClient {
             self.follow_redirects(node, found.redirects);
         }
         if found.map_may_be_old {
-            // not sooner, because each map ends the pauses of the waiters
+            // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
         if let Some(ranges) = found.slots {
@@ -277,8 +277,8 @@ impl Reader<'_> {
         }
     }
 
-    /// A node that is busy, loading or a replica is of no use: notes it, to end the connection. Otherwise each new lock would
-    /// leave a release that the node refuses again and again.
+    /// Notes that the connection must end if the node is busy, loading or a replica. Otherwise each new lock would leave a release
+    /// that the node refuses again and again.
     fn note_refusal(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
         if error.is_outage() {

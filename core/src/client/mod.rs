@@ -33,7 +33,8 @@ use crate::wire::server_error::ServerError;
 /// Makes a node execute the next command although it does not have the slot yet.
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
-/// The most `WAIT` commands that a node owes at a time. Each one blocks the connection, so further grants share a later one.
+/// The most `WAIT` commands that a node may have open at a time. Each one blocks the connection, so further grants share a later
+/// one.
 const OPEN_WAITS: u8 = 2;
 
 /// The most commands that are sent as one: meanwhile the server does nothing else.
@@ -68,7 +69,7 @@ pub struct CoreClient {
     releases: Vec<Command>,
     /// The command that is being sent, encoded once for all its nodes.
     scratch: BytesMut,
-    /// The encoded question of how many replicas have a command; empty if no replicas are needed.
+    /// The encoded `WAIT` or `WAITAOF`; empty if no replicas are needed.
     replicas: BytesMut,
 }
 
@@ -685,7 +686,7 @@ impl CoreClient {
         if link.is_old_and_idle(now, &timing)
             && let Some(problem) = self.locks.problem(node).filter(Problem::is_in_handshake)
         {
-            // somebody may have given the user the missing right since
+            // connect again, because an administrator may have given the user the missing right
             self.cut(node, problem);
             self.link_timers.set(node.index(), now);
             return;

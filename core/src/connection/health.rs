@@ -27,11 +27,11 @@ pub(crate) enum NodeRequest {
     Lock(CommandId),
     /// One command that was sent for this many commands; see [`Link::joined`].
     Joined(Operation, usize),
-    /// The question of how many replicas have all earlier [`Replicated`](Self::Replicated) commands.
+    /// `WAIT` or `WAITAOF`, which counts the replicas that have all earlier [`Replicated`](Self::Replicated) commands.
     Replicas,
     /// A command of a lock that counts only if enough replicas have it.
     Replicated(CommandId),
-    /// The question of which node of the cluster has which slots.
+    /// `CLUSTER SLOTS`.
     Slots,
     /// A command whose answer does not matter. If `ASKING` fails, for example, the next command fails as well.
     Unchecked,
@@ -122,7 +122,7 @@ impl Link {
         }
     }
 
-    /// Sends the encoded question of how many replicas have all earlier commands.
+    /// Sends the encoded `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
     pub(crate) fn ask_for_replicas(&mut self, now: Instant, question: &[u8]) {
         self.open_waits += 1;
         self.session.send(now, NodeRequest::Replicas, question);

@@ -61,7 +61,7 @@ pub(crate) struct Acquisition {
     pub(super) id: Id,
     pub(crate) request: AcquireRequest,
     requested: Instant,
-    /// Its rank among the sleepers: when it last lost a round, or else when it was requested.
+    /// Its rank among the locks that wait for a latch: when it last lost a round, or else when it was requested.
     pub(crate) waits_since: Instant,
     /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
     received: Instant,
@@ -214,7 +214,7 @@ impl Acquisition {
         self.request.keys.are_several() && self.waits_in_client()
     }
 
-    /// Whether it has lost a round, or has the history of a lock before it that has.
+    /// Whether it has lost a round, or has inherited a lost round from the lock before it in the queue.
     pub(crate) fn has_lost_round(&self) -> bool {
         self.history().last_round.is_some()
     }
@@ -225,7 +225,7 @@ impl Acquisition {
         last.is_some_and(|round| round.first_rival().is_some())
     }
 
-    /// Whether the lock lets other clients go first until this time. It does not if that takes over a quarter of its time.
+    /// Whether the lock can let other clients go first until this time. That may take at most a quarter of its time.
     pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
         let latest = self.requested + until.duration_since(now) * 4;
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
@@ -291,20 +291,21 @@ impl Acquisition {
         let State::BackingOff(plan) = self.state else {
             return Next::Stay;
         };
-        // the last round may have been an exception, so only a lock that has used half of its time is left out
+        // Start no round that will probably end too late. But one slow round may be an exception, so a lock with half of its time
+        // left always starts one.
         let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
         if plan.at < cx.now + needed {
             return Next::Stay;
         }
         match self.request.wait {
-            // a single try takes no longer than one round, including its time in line
+            // a single try takes no longer than one round, including its wait for busy nodes
             Wait::Try => self.ask_nodes_until(cx, plan.at),
             Wait::Forever | Wait::Until(_) => self.start_round(cx),
         }
     }
 
-    /// Whether the lock would give up before it can be granted. The last round may have met an outage that is over, so this holds
-    /// only in the last fifth of its time.
+    /// Whether the lock would give up before it can be granted. This is true only in the last fifth of its time, because the last
+    /// round may have been slow during an outage that is over.
     pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
         let waited = cx.now.duration_since(self.requested);
         let rounds = self.places.map_or(2, |_| FAIR_ROUNDS);
@@ -376,13 +377,13 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// How far a token is ahead of the servers' time after one that was too low: as long as the lost rounds took. Otherwise, a
+    /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
     fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
         if self.history().repeats == 0 {
             return Duration::ZERO;
         }
-        // only half of what nodes accept, because their clocks differ
+        // use at most half of the lead that nodes accept, because their clocks differ
         let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
         cx.now.duration_since(contest.began).min(most)
     }
@@ -616,7 +617,7 @@ impl Acquisition {
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
-            // the node needs no release, and might refuse that again and again
+            // the node has not executed the acquire, so it needs no release; it might refuse each one
             Err(CommandError::Refused(error)) if error.precedes_execution() => {
                 (Vote::Declined, Problem::Server(error))
             }
@@ -626,7 +627,7 @@ impl Acquisition {
         vote
     }
 
-    /// Whether a token above this counter would be too high for the other nodes again.
+    /// Whether to ignore this counter, because the other nodes would refuse a token above it again.
     fn ignores_counter(&self, cx: &Context, counter: u64) -> bool {
         let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
         self.history().has_lowered_token && cx.nodes.server_us(cx.now).is_some_and(is_ahead)
@@ -690,7 +691,8 @@ impl Acquisition {
             {
                 NodeSet::EMPTY
             }
-            // if we gave up deleted keys, other waiters would take that for a release by their owner
+            // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former
+            // owner.
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
             Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
             Some(_) | None => cx.nodes.late_at(cx.now),
@@ -961,7 +963,7 @@ impl Acquisition {
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
         let earlier = self.history().last_round.or(was_short.then_some(open));
-        // a round that has won is only waiting for the owner of a deleted key, and that is the reason
+        // if this round has won, report this one: it has failed only because it waits for the owner of a deleted key
         let judged = earlier
             .filter(|_| age < cx.config.timing.stall_after && open.decision() != Decision::Won)
             .unwrap_or(round);
@@ -1058,8 +1060,8 @@ impl Acquisition {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
         match &mut self.state {
-            // Only once in a round. A broken connection may leave a command behind, which would be executed after the release of
-            // this round.
+            // Ask each node only once in a round. A broken connection may leave a command behind, which the node would execute
+            // after the release of this round.
             State::Acquiring(round)
                 if grants && round.group.voters.contains(node) && !round.asked.contains(node) =>
             {

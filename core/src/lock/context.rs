@@ -45,7 +45,7 @@ pub(crate) struct Context {
     /// The release that was started last. It may be complete.
     last_release: Option<Id>,
     pub(crate) renewals: Renewals,
-    /// Nodes that owe many answers; see [`busy_from`](Self::busy_from).
+    /// Nodes with many unanswered commands; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
     /// Locks whose next round waits for room, in the order in which they began to wait for it.
     pub(crate) waiting_rounds: Backlog,
@@ -161,8 +161,8 @@ impl Context {
         }
     }
 
-    /// Locks start no rounds while this many commands are unsent, or this many are unanswered. Acquires may use half of
-    /// [`Limits::in_flight`](crate::Limits), which is room for both.
+    /// Locks start no rounds while this many commands are unsent, or this many are unanswered. Both together are half of
+    /// [`Limits::in_flight`](crate::Limits), the most that acquires may use.
     pub(crate) fn batch(&self) -> usize {
         self.config.limits.in_flight / 4
     }
@@ -173,7 +173,8 @@ impl Context {
         self.batch() + self.renewals.open_on(node).min(self.batch())
     }
 
-    /// Says for each group whether a lock may start a round now. A group without a quorum has room: its rounds end at once.
+    /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has room, because
+    /// its rounds end at once.
     pub(crate) fn room(&self) -> impl Fn(Group) -> bool + use<> {
         let (granting, busy) = (self.nodes.granting, self.busy);
         let may_send = self.commands.len() < self.batch();

@@ -11,7 +11,8 @@ use crate::nodes::id::NodeId;
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 
-/// If a node has lacked replicas within this time, the key of another owner there is probably a grant that does not count either.
+/// A node may refuse us because another client's key is there. If the node has lacked replicas within this time, that client
+/// probably does not hold the lock either.
 const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 
 impl Acquisition {

@@ -449,8 +449,8 @@ impl Lease {
         self.settle_renewal(cx);
     }
 
-    /// Renews the lease now, and returns true. But if the nodes have no room for another renewal, it waits: when one of them
-    /// answers, the most urgent lock goes on. The client has this many `locks`.
+    /// Renews the lease and returns true, if the nodes have room for another renewal. Otherwise the lease waits, and each answer
+    /// lets the most urgent lease go on. `locks` is the number of locks in the client.
     pub(crate) fn renew_in_turn(&mut self, cx: &mut Context, locks: usize) -> bool {
         let group = cx.group(&self.keys, cx.nodes.connected);
         let has_room = cx.renewals.have_room(group, locks);

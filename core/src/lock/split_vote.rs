@@ -16,7 +16,7 @@ use crate::time::Instant;
 /// The most rounds in a row that keep their votes. A rival that does not yield may really have the lock.
 pub(crate) const MAX_KEPT: u32 = 8;
 
-/// The client waits for the other nodes this many times as long as for the first answers.
+/// If the first answers took one unit of time, the client waits this many units for the other nodes.
 const PATIENCE: u32 = 3;
 
 /// Clients that start within this time compete. An older key belongs to a holder, or to a crashed client. The time is long enough

@@ -24,8 +24,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-/// The pause after a message is this many times as long while a rival keeps its votes. The message of the first node ends the
-/// pause, unless that node has frozen.
+/// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,
+/// unless that node has frozen.
 const DURING_SPLIT_VOTE: u32 = 100;
 
 /// If the first node has sent no message for this long since a waiter expected one, it may be unable to publish. Then each release

@@ -16,8 +16,8 @@ use crate::wire::reply::{CommandError, StoredLock};
 /// How long to wait for the other nodes after a quorum has answered. So a frozen node does not hold up the result.
 const LATE: Duration = Duration::from_millis(200);
 
-/// If the answers of the quorum differ, a distant node may decide. It has this long from the question on. A job waits a second for
-/// the result.
+/// If the answers of the quorum differ, a distant node may decide. The client waits this long for it, counted from the question.
+/// That is less than the second for which a job waits.
 const DISTANT: Duration = Duration::from_millis(800);
 
 /// The questions that are not fully answered yet.

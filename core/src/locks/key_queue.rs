@@ -105,7 +105,8 @@ impl KeyQueue {
     pub(super) const fn end_turn(&mut self, head_start: Instant) {
         (self.handovers, self.turn_ends) = (0, None);
         self.yields_until = head_start;
-        // After its wins, this client would not pause after a message. Two such clients would starve all others.
+        // A client that has won often expects no rivals, and asks right after each message. Two such clients would starve all
+        // others, so expect many rivals again.
         self.contention = Contention::MOST;
     }
 

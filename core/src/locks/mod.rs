@@ -645,7 +645,7 @@ impl Locks {
     /// Removes a lock. If it was at the front of a queue, returns the queue.
     fn forget(&mut self, id: Id) -> Option<Id> {
         let lock = self.table.get(id);
-        // return if the lock has ended: a backlog goes by index, and would hit another lock
+        // Stop if the lock has ended. The backlogs know locks only by their indices, and another lock may have this index by now.
         let keys = lock.keys()?;
         let queue = lock.queue;
         if let Some(places) = lock.places()

@@ -132,7 +132,7 @@ impl KeyQueues {
         let blocker = blocker.filter(|_| lock.needs_latches());
         let front = locks.get(blocker.map_or(front, |(_, other)| *other));
         let holder = front.lease.map(|it| it.obstacles(cx.now));
-        // a lock that got no turn knows more than a front that has just begun
+        // If the front has not lost a round yet, prefer the reason that this lock has inherited from the former front.
         let asker = front
             .acquisition
             .filter(|it| it.has_lost_round() || !lock.has_lost_round());

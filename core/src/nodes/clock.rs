@@ -40,7 +40,7 @@ impl ServerClock {
             return (!ahead.is_zero()).then_some(ahead);
         }
         if !ahead.is_zero() {
-            // within the margin, the old bounds stay, so that many small steps add up
+            // keep the old bounds after a step within the margin, so that many small steps add up to a jump
             let at = new.at;
             *self = Self { low, high, at };
             return None;

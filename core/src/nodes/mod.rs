@@ -126,8 +126,8 @@ struct NodeEntry {
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
     apart: bool,
-    /// Why the node does not vote in this incarnation, even if it is armed, since when and until when. Either its clock is wrong, or
-    /// another server was at its address before.
+    /// A quarantine that arming does not end: its cause, start and end. Either the node's clock is wrong, or another server was at
+    /// its address before.
     kept_out: Option<(QuarantineCause, Instant, Instant)>,
     /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
     /// bring back the keys that have expired.
@@ -351,7 +351,7 @@ impl Nodes {
         before != entry.refusal.as_ref().map(|(error, _)| error.kind())
     }
 
-    /// A waiter expects a message from this node. Returns how long waiters have done so in vain.
+    /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.
     pub(crate) fn expect_message(&mut self, now: Instant, node: NodeId) -> Duration {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return Duration::ZERO;
@@ -459,7 +459,7 @@ impl Nodes {
 
     fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            // other clocks can clear the node, unless there is a second reason against it
+            // the clocks of other nodes can end this quarantine early, unless it has a second cause
             let is_refutable =
                 matches!(cause, QuarantineCause::ClockApart(_)) && entry.kept_out.is_none();
             entry.suspect = entry.clock.filter(|_| is_refutable);

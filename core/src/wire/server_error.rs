@@ -146,7 +146,7 @@ impl ServerError {
 impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
-        // the words of these errors help only the authors of clients
+        // these errors do not tell a user what to do, so they get a hint
         let hint = match self.message.split(' ').next() {
             Some("MOVED") => " (the node belongs to a Redis Cluster: give the client the cluster)",
             Some("NOAUTH") => " (give the client a password)",

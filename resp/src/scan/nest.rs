@@ -22,7 +22,7 @@ pub(super) struct Nest {
 pub(super) struct Level {
     /// The index of its entry. If everything is complete, an index that no tape has.
     open: usize,
-    /// How many children it waits for. If there is none, 1 for the value of the frame itself.
+    /// How many children are missing. Outside of all arrays and maps, this is 1: the value of the frame itself.
     left: u32,
     /// How many arrays and maps are incomplete.
     pub(super) depth: usize,

@@ -13,7 +13,7 @@ impl Scanner {
         let is_double = input.get(self.at) == Some(&b',');
         let step = self.begin_token(input);
         if !is_double {
-            // these bytes were examined before, to try whether the value has a usual form
+            // count these bytes twice, because the fast path has examined them too
             self.examined += self.examined - before;
         }
         step

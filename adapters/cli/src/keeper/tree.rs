@@ -68,7 +68,7 @@ impl ProcessTree {
 
     /// Lets the starter become the command.
     pub(super) fn go(&self, stdin: &OwnedFd) {
-        // if this fails, a signal has ended the starter, or the end of its input does
+        // if this fails, the starter has died, or it exits when its input ends
         let _ = send_stdin(&self.starter, stdin.as_fd());
         let _ = self.starter.shutdown(Shutdown::Write);
     }
