@@ -30,6 +30,8 @@
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.
+//! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
+//!   limit of your connection.
 //! - All clients of this crate share one thread, which runs until the program ends.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline ends with `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
@@ -59,6 +61,10 @@ pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, InfoDict, from_redis_value};
 use tokio::runtime::Handle;
+
+/// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. If that
+/// is too long for the server, the client sends its releases again and again, and no renewal is answered in time.
+const PIPELINE: usize = 256 * 1024;
 
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
@@ -273,6 +279,7 @@ impl<C: Connection> Stream for Commands<C> {
         if self.asked.is_some() {
             return Poll::Pending;
         }
+        let bytes = bytes.get(..PIPELINE).unwrap_or(bytes);
         self.written.extend_from_slice(bytes);
         let commands = iter::from_fn(|| self.decoder.decode_frame(&mut self.written).transpose());
         let commands: Result<Vec<Frame>, _> = commands.collect();

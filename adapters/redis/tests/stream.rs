@@ -99,6 +99,27 @@ async fn no_wait_counts_after_redis_rs_has_connected_again() {
     }
 }
 
+/// redis-rs has one time limit for a whole pipeline. If it is over, the client sends the same releases again, so a pipeline that is
+/// too long for the server would never be answered in time.
+#[tokio::test]
+async fn many_commands_go_out_in_several_pipelines() {
+    const COMMANDS: usize = 100_000;
+    let mut answers = VecDeque::new();
+    answers.resize_with(2 * COMMANDS, || Ok(Value::Int(1)));
+    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let bytes = b"*1\r\n$4\r\nTIME\r\n".repeat(COMMANDS);
+    let (mut rest, mut replies) = (bytes.as_slice(), Vec::new());
+    let mut cx = Context::from_waker(Waker::noop());
+    while let Poll::Ready(Ok(len @ 1..)) = stream.poll_write(&mut cx, rest) {
+        assert!(len <= 256 * 1024, "a pipeline of {len} bytes");
+        rest = rest.split_at(len).1;
+        while let Poll::Ready(reply) = read(&mut *stream) {
+            replies.extend(reply.unwrap());
+        }
+    }
+    assert!(replies == b":1\r\n".repeat(COMMANDS));
+}
+
 #[test]
 fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
     for (url, name) in [
