@@ -295,6 +295,12 @@ impl<C: Connection> Stream for Commands<C> {
 
 /// Fails unless the answer to `INFO server` has the run id that the stream has seen first. Passes if it has never seen one.
 fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> {
+    // the answer has paths, which need not be UTF-8
+    let info = if let redis::Value::BulkString(text) = &info {
+        redis::Value::SimpleString(String::from_utf8_lossy(text).into_owned())
+    } else {
+        info
+    };
     let now = match info.extract_error().map(from_redis_value::<InfoDict>) {
         Ok(info) => info.ok().and_then(|info| info.get::<String>("run_id")),
         // an error such as `BUSY` may hide a restart of the server

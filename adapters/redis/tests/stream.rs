@@ -120,6 +120,22 @@ async fn many_commands_go_out_in_several_pipelines() {
     assert!(replies == b":1\r\n".repeat(COMMANDS));
 }
 
+/// `INFO server` has the paths of the program and of its configuration, and they need not be UTF-8.
+#[tokio::test]
+async fn a_restart_is_noticed_if_a_path_of_the_server_is_not_utf_8() {
+    let answers = [b"run_id:one", b"run_id:two"].map(|run_id| {
+        let info = [&run_id[..], b"\r\nconfig_file:/m\xfcller/redis.conf\r\n"].concat();
+        [Value::Int(1), Value::BulkString(info)]
+    });
+    let answers = answers.into_iter().flatten().map(Ok).collect();
+    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    for counts in [true, false] {
+        let written = write(&mut *stream, 1);
+        assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
+        assert_eq!(read(&mut *stream).is_ready(), counts);
+    }
+}
+
 #[test]
 fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
     for (url, name) in [
