@@ -63,8 +63,9 @@ use redis::aio::ConnectionLike;
 use redis::{Cmd, InfoDict, from_redis_value};
 use tokio::runtime::Handle;
 
-/// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. If that
-/// is too long for the server, the client sends its releases again and again, and no renewal is answered in time.
+/// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. After a
+/// timeout, the client sends all open releases again. Without this limit, they would time out again and again, and so would
+/// renewals.
 const PIPELINE: usize = 256 * 1024;
 
 /// A connection of [`redis`] that several tasks can use.
@@ -310,6 +311,9 @@ fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> 
     match now {
         Some(now) if *first.get_or_init(|| now.clone()) != now => {
             Err(io::Error::other("the server has restarted"))
+        }
+        None if first.get().is_some() => {
+            Err(io::Error::other("the server no longer reports its run id"))
         }
         Some(_) | None => Ok(()),
     }

@@ -73,15 +73,18 @@ async fn no_answer_follows_an_error() {
 async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
     let busy = redis::parse_redis_value(b"-BUSY Redis is busy running a script\r\n");
     assert!(matches!(busy, Ok(Value::ServerError(_))));
-    let info = Value::BulkString(b"run_id:first\r\n".into());
-    let answers = [Ok(Value::Int(1)), Ok(info), Ok(Value::Int(2)), busy];
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers.into()))));
-    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
-    assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
-    let written = write(&mut *stream, 1);
-    let rest = read(&mut *stream);
-    assert!(rest.is_pending(), "{rest:?}");
-    assert!(matches!(written, Poll::Ready(Err(_))));
+    let without_run_id = Value::BulkString(b"redis_version:7.0.15\r\n".into());
+    for second in [busy, Ok(without_run_id), Ok(Value::Nil)] {
+        let info = Value::BulkString(b"run_id:first\r\n".into());
+        let answers = [Ok(Value::Int(1)), Ok(info), Ok(Value::Int(2)), second];
+        let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers.into()))));
+        assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
+        assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
+        let written = write(&mut *stream, 1);
+        let rest = read(&mut *stream);
+        assert!(rest.is_pending(), "{rest:?}");
+        assert!(matches!(written, Poll::Ready(Err(_))));
+    }
 }
 
 /// `WAIT` confirms only the writes of its own connection, so on a new one it counts replicas that lack the lock.
