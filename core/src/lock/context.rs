@@ -434,9 +434,9 @@ impl Context {
 
     /// A node of a cluster has redirected a release.
     pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: (NodeId, bool)) {
-        let release = self.releases.get_mut(id);
-        if release.is_some_and(|release| release.redirect(self.now, node, to)) {
-            self.send_release(id, self.nodes.connected, false);
+        let (release, connected) = (self.releases.get_mut(id), self.nodes.connected);
+        if release.is_some_and(|release| release.redirect(self.now, node, to, connected)) {
+            self.send_release(id, connected, false);
         }
         self.settle_release(id);
     }

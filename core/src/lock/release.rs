@@ -176,6 +176,7 @@ impl PendingRelease {
             self.early.difference(to)
         };
         self.unsent = self.unsent.difference(to);
+        self.retrying = self.retrying.difference(to);
         self.pending = self.pending.union(to);
         to
     }
@@ -374,11 +375,16 @@ impl PendingRelease {
         now: Instant,
         node: NodeId,
         (to, asking): (NodeId, bool),
+        connected: NodeSet,
     ) -> bool {
         self.pending.remove(node);
         let follows = self.redirects.follow(asking);
         if follows {
             self.retarget(to.into());
+            // that node may be dead, and the next map may lead back to this one
+            if !asking && !connected.contains(to) {
+                self.pause(to, now);
+            }
         } else {
             self.pause(node, now);
         }
@@ -449,7 +455,13 @@ impl PendingRelease {
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) const fn retarget(&mut self, nodes: NodeSet) {
         self.asked = nodes;
-        self.unsent = nodes;
+        if self.report_to.is_none() && !self.retrying.is_empty() {
+            // the pause goes on: if nodes disagree, each new map moves the release again
+            (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
+        } else {
+            (self.unsent, self.retrying) = (nodes, NodeSet::EMPTY);
+            self.retry_at = Instant::NEVER;
+        }
         if !self.held.is_empty() {
             self.held = nodes;
         }
@@ -461,8 +473,6 @@ impl PendingRelease {
         }
         self.given = NodeSet::EMPTY;
         self.only_delete = NodeSet::EMPTY;
-        self.retrying = NodeSet::EMPTY;
-        self.retry_at = Instant::NEVER;
         self.reloaded = NodeSet::EMPTY;
     }
 

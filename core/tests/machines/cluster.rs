@@ -1254,3 +1254,30 @@ fn a_waiter_that_gave_up_tries_to_leave_the_queue_until_its_place_ends() {
         assert_eq!(scripts, expected, "in second {seconds}");
     }
 }
+
+/// `b` is dead, and `a` names it in redirects. But every other map gives its slots to `a`. Each redirect makes the client ask for
+/// the map again.
+#[test]
+fn maps_that_disagree_do_not_make_a_release_run_in_circles() {
+    let mut world = World::halves();
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.break_off("b");
+    world.client.cancel(world.now, lock);
+    let mut owners = ["a", "b"].into_iter().cycle();
+    let mut releases = 0;
+    for millis in (1_000..11_000).step_by(10) {
+        world.to(millis);
+        for command in commands(world.sent("a").as_bytes()) {
+            let reply = if command[0] == "CLUSTER" {
+                let owner = owners.next().unwrap();
+                World::slots(&[(0, 8_191, "a"), (8_192, 16_383, owner)])
+            } else {
+                releases += usize::from(command[1] == script::RELEASE.sha);
+                World::moved("b")
+            };
+            world.receive("a", &reply);
+        }
+    }
+    assert!((2..=15).contains(&releases), "{releases} releases in 10 s");
+}
