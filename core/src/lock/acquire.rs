@@ -426,7 +426,11 @@ impl Acquisition {
             return;
         };
         let keys = self.request.keys.clone();
-        let claim = round.claim(self.request.ttl, queue);
+        let mut claim = round.claim(self.request.ttl, queue);
+        claim.catches_up = self.history.as_ref().is_some_and(|it| {
+            let above_counter = it.highest_counter.map(|it| it.saturating_add(1));
+            round.token.map(FencingToken::get) == above_counter && it.must_catch_up(round.group)
+        });
         let instruction = match adopts {
             Some(Detached { owner: from, .. }) => Instruction::HandOver {
                 from,
@@ -599,7 +603,7 @@ impl Acquisition {
             Ok(AcquireReply::NotArmed) => return Vote::Declined,
             Ok(AcquireReply::NotNext(left)) => (Vote::Refused, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
-            Ok(AcquireReply::TokenTooLow(counter)) if self.ignores_counter(cx, counter) => {
+            Ok(AcquireReply::TokenTooLow(counter)) if self.ignores_counter(cx, node, counter) => {
                 (Vote::Declined, Problem::CounterAhead)
             }
             Ok(AcquireReply::TokenTooLow(counter)) => {
@@ -627,10 +631,17 @@ impl Acquisition {
         vote
     }
 
-    /// Whether to ignore this counter, because the other nodes would refuse a token above it again.
-    fn ignores_counter(&self, cx: &Context, counter: u64) -> bool {
+    /// Notes whether the counter of a node is far ahead of the clocks. Returns true if the lock must ignore it, because the other
+    /// nodes would refuse a token above it again.
+    fn ignores_counter(&mut self, cx: &Context, node: NodeId, counter: u64) -> bool {
         let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
-        self.history().has_lowered_token && cx.nodes.server_us(cx.now).is_some_and(is_ahead)
+        if !cx.nodes.server_us(cx.now).is_some_and(is_ahead) {
+            return false;
+        }
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let history = self.history_mut();
+        history.ahead.insert(node);
+        history.has_lowered_token && !history.must_catch_up(group)
     }
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
@@ -850,6 +861,7 @@ impl Acquisition {
         }
         let history = self.history_mut();
         (history.repeats, history.has_lowered_token) = (0, false);
+        history.ahead = NodeSet::EMPTY;
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);

@@ -5,6 +5,7 @@ use super::deleted_key::FormerOwner;
 use super::refusals::Refusals;
 use super::round::Round;
 use crate::nodes::id::NodeSet;
+use crate::quorum::Group;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,6 +23,8 @@ pub(crate) struct History {
     pub(super) highest_counter: Option<u64>,
     /// Since the last pause, a round was repeated because its token was too high.
     pub(super) has_lowered_token: bool,
+    /// Nodes that have reported a counter far ahead of the clocks since the last pause.
+    pub(super) ahead: NodeSet,
     /// How many rounds since the last pause were repeated at once, mostly because the token was too low.
     pub(super) repeats: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
@@ -38,7 +41,14 @@ impl History {
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         has_lowered_token: false,
+        ahead: NodeSet::EMPTY,
         repeats: 0,
         slow: NodeSet::EMPTY,
     };
+
+    /// Whether the nodes must accept a token that is far ahead of their clocks, because no quorum can grant a lower one. A single
+    /// node may just be wrong, so it never pushes the tokens ahead.
+    pub(super) const fn must_catch_up(&self, group: Group) -> bool {
+        self.ahead.len() > 1 && !group.suffices_without(self.ahead)
+    }
 }

@@ -684,6 +684,7 @@ impl Lease {
             owner: cx.owner(self.owner),
             ttl: self.ttl,
             token: None,
+            catches_up: false,
             deadline,
             queue: None,
         };

@@ -207,6 +207,7 @@ impl PendingRelease {
                 owner,
                 ttl: Ttl::nearest(deadline.duration_since(now).max(shortest)),
                 token: None,
+                catches_up: false,
                 deadline,
                 queue: None,
             };

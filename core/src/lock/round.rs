@@ -148,6 +148,7 @@ impl Round {
             owner: self.owner,
             ttl,
             token: self.token,
+            catches_up: false,
             deadline: self.ends,
             queue,
         }

@@ -117,6 +117,9 @@ pub struct Claim {
     pub ttl: Ttl,
     /// The fencing token to grant.
     pub token: Option<FencingToken>,
+    /// The node must accept the token even if it is far ahead of the node's clock and counter. The client sets this if every quorum
+    /// has a counter that is far ahead.
+    pub catches_up: bool,
     /// If a node executes the command after this time, the client does not need the lock any more.
     pub deadline: Instant,
     /// The place in the fair queue, if there is one.
@@ -359,7 +362,12 @@ impl Command {
             Some(token) => encode::bulk_integer(out, integer_of(token.get())),
             None => encode::bulk(out, b""),
         }
-        encode::bulk_integer(out, integer_of(longest_lead(node.max_ttl)));
+        let lead = if claim.catches_up {
+            FencingToken::MAX.get()
+        } else {
+            longest_lead(node.max_ttl)
+        };
+        encode::bulk_integer(out, integer_of(lead));
         for key in self.keys.iter() {
             encode::bulk(out, &counter(key));
         }

@@ -7,7 +7,7 @@ use quorlock_core::{
 };
 
 use crate::support::{
-    Command, Said, World, acquired, at, clock, config, failed, failure, held, node, nodes,
+    Command, Said, World, acquired, at, clock, config, encoded, failed, failure, held, node, nodes,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -305,6 +305,25 @@ fn one_counter_far_ahead_does_not_block_the_key() {
             let (_, problem) = &failure(world.event()).problems[0];
             assert!(problem.to_string().contains("counter"), "{problem}");
         }
+    }
+}
+
+/// The clocks were far ahead once, and each node has missed another round then. No two nodes accept the same token by themselves.
+#[test]
+fn counters_that_are_far_ahead_on_most_nodes_do_not_block_the_key() {
+    let [lower, higher] = [EPOCH + FAR, EPOCH + 2 * FAR];
+    let has_no_limit = |world: &World| {
+        let command = encoded(world, 0, world.last.as_ref().unwrap());
+        command.contains(&FencingToken::MAX.to_string())
+    };
+    for (second, catches_up) in [(lower, true), (EPOCH + MARGIN, false)] {
+        let mut world = world(&[0, 0, 0]);
+        world.acquire(Wait::Try);
+        vote(&mut world, &[higher, second].map(Said::TokenTooLow));
+        assert!(!has_no_limit(&world));
+        assert_eq!(vote(&mut world, &[]), higher + 1);
+        // one wrong node must not push the others ahead
+        assert_eq!(has_no_limit(&world), catches_up);
     }
 }
 

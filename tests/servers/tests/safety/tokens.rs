@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 
+use quorlock_core::server::{COUNTERS, counter};
 use quorlock_driver::{Client, RestartCheck};
-use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::connection::Connection;
+use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::{on_each_make, turn};
 
 use crate::{KEY, MAX_TTL, PATIENCE, client_of, clock, votes};
@@ -12,6 +14,7 @@ use crate::{KEY, MAX_TTL, PATIENCE, client_of, clock, votes};
 on_each_make!(
     tokens_rise_over_three_nodes,
     tokens_rise_over_three_nodes_with_a_clock_ahead,
+    counters_catch_up_after_all_clocks_were_set_back,
 );
 
 const AN_HOUR: Duration = Duration::from_hours(1);
@@ -122,4 +125,27 @@ fn tokens_rise_over_three_nodes_with_a_clock_ahead(plain: &Options) {
 #[test]
 fn tokens_rise_over_five_nodes_with_a_clock_ahead() {
     check::<5>(&Options::new(), OF_FIVE, AN_HOUR, DENSE);
+}
+
+/// While the clocks were ahead, each node has missed other rounds. So no two nodes accept the same token at first.
+fn counters_catch_up_after_all_clocks_were_set_back(plain: &Options) {
+    let nodes = Fleet::start_young(3, plain);
+    let client_with = |view: &[usize]| {
+        let client = client_of(&nodes[..], view, RestartCheck::Off);
+        smol::block_on(votes(&client, view.len()));
+        client
+    };
+    let token_of = |client: &Client| smol::block_on(hold_once(client, Duration::ZERO)).0;
+    let client = client_with(&[0, 1, 2]);
+    let mut highest = token_of(&client);
+    let counter = counter(KEY.as_bytes());
+    for node in &nodes[1..] {
+        highest += u64::try_from(AN_HOUR.as_micros()).unwrap();
+        let score = highest.to_string();
+        Connection::to(node).call(&[b"ZADD", COUNTERS, score.as_bytes(), &counter]);
+    }
+    let token = token_of(&client);
+    assert!(token > highest);
+    // the first node has caught up, so it can replace any other one
+    assert!(token_of(&client_with(&[0, 1])) > token);
 }
