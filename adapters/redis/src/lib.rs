@@ -51,7 +51,7 @@ use core::task::{Context, Poll};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
@@ -60,7 +60,7 @@ use quorlock_resp::encode::{self, Protocol};
 use quorlock_resp::{DecodeLimits, Decoder, Frame};
 pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
-use redis::{Cmd, InfoDict, from_redis_value};
+use redis::{Cmd, InfoDict, RedisResult, from_redis_value};
 use tokio::runtime::Handle;
 
 /// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. After a
@@ -171,6 +171,7 @@ pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
         asked: None,
         answers: BytesMut::new(),
         run_id: Arc::default(),
+        uptime: Arc::default(),
         client_id: None,
         tokio: Handle::current(),
     })
@@ -187,6 +188,8 @@ struct Commands<C> {
     answers: BytesMut,
     /// The run id of the server at the start of the handshake.
     run_id: Arc<OnceLock<String>>,
+    /// The last uptime of a server that has no run id.
+    uptime: Arc<Mutex<Option<Uptime>>>,
     /// The id of the connection on the server. Set from the first `WAIT` on, which is part of the handshake.
     client_id: Option<Arc<OnceLock<i64>>>,
     /// Needed because a guard may be dropped on any thread, which then writes its release.
@@ -225,6 +228,7 @@ impl<C: Connection> Commands<C> {
             pipeline.cmd("CLIENT").arg("ID");
         }
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
+        let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
@@ -232,7 +236,12 @@ impl<C: Connection> Commands<C> {
             if let Some(first) = client_id {
                 check_client_id(&first, values.next_back().as_ref())?;
             }
-            check_run_id(&run_id, values.next_back().unwrap_or(redis::Value::Nil))?;
+            let info = read_info(values.next_back().unwrap_or(redis::Value::Nil));
+            check_run_id(&run_id, &info)?;
+            if run_id.get().is_none() {
+                let mut last = uptime.lock().unwrap_or_else(PoisonError::into_inner);
+                check_uptime(&mut last, &info, asked)?;
+            }
             let mut answers = BytesMut::new();
             for is_sent in are_sent {
                 if is_sent {
@@ -294,18 +303,23 @@ impl<C: Connection> Stream for Commands<C> {
     }
 }
 
-/// Fails unless the answer to `INFO server` has the run id that the stream has seen first. Passes if it has never seen one.
-fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> {
+/// Reads the answer to `INFO server`.
+fn read_info(info: redis::Value) -> RedisResult<Option<InfoDict>> {
     // the answer has paths, which need not be UTF-8
     let info = if let redis::Value::BulkString(text) = &info {
         redis::Value::SimpleString(String::from_utf8_lossy(text).into_owned())
     } else {
         info
     };
-    let now = match info.extract_error().map(from_redis_value::<InfoDict>) {
-        Ok(info) => info.ok().and_then(|info| info.get::<String>("run_id")),
+    Ok(from_redis_value(info.extract_error()?).ok())
+}
+
+/// Fails unless the answer to `INFO server` has the run id that the stream has seen first. Passes if it has never seen one.
+fn check_run_id(first: &OnceLock<String>, info: &RedisResult<Option<InfoDict>>) -> io::Result<()> {
+    let now = match info {
+        Ok(info) => info.as_ref().and_then(|info| info.get::<String>("run_id")),
         // an error such as `BUSY` may hide a restart of the server
-        Err(error) if first.get().is_some() => return Err(io::Error::other(error)),
+        Err(error) if first.get().is_some() => return Err(io::Error::other(error.clone())),
         Err(_) => None,
     };
     match now {
@@ -317,6 +331,30 @@ fn check_run_id(first: &OnceLock<String>, info: redis::Value) -> io::Result<()> 
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// The uptime of a server in seconds, and when the answer arrived.
+type Uptime = (u64, Instant);
+
+/// Fails unless the uptime has grown with the time since the `last` answer. Passes if the stream has never seen an uptime.
+fn check_uptime(
+    last: &mut Option<Uptime>,
+    info: &RedisResult<Option<InfoDict>>,
+    asked: Instant,
+) -> io::Result<()> {
+    let info = info.as_ref().ok().and_then(Option::as_ref);
+    // a clock that was set back can make the uptime negative
+    let now = info.and_then(|info| info.get::<i64>("uptime_in_seconds"));
+    let now = now.map(|seconds| u64::try_from(seconds).unwrap_or(0));
+    if let Some((before, heard)) = *last {
+        // the clock of the server may be 1 % slower
+        let passed = asked.saturating_duration_since(heard) * 99 / 100;
+        if now.is_none_or(|now| now < before.saturating_add(passed.as_secs())) {
+            return Err(io::Error::other("the server may have restarted"));
+        }
+    }
+    *last = now.map(|now| (now, Instant::now()));
+    Ok(())
 }
 
 /// Fails unless the answer to `CLIENT ID` is the first one. `WAIT` confirms only the writes of its own connection.

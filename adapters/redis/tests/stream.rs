@@ -139,6 +139,22 @@ async fn a_restart_is_noticed_if_a_path_of_the_server_is_not_utf_8() {
     }
 }
 
+/// Dragonfly, for example. The client accepts such a server, because the restart check needs only its uptime.
+#[tokio::test]
+async fn a_restart_is_noticed_if_the_server_reports_its_uptime_but_no_run_id() {
+    let answers = [500, 500, 501, 2].map(|seconds| {
+        let info = format!("redis_version:7.4.0\r\nuptime_in_seconds:{seconds}\r\n");
+        [Value::Int(1), Value::BulkString(info.into())]
+    });
+    let answers = answers.into_iter().flatten().map(Ok).collect();
+    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    for counts in [true, true, true, false] {
+        let written = write(&mut *stream, 1);
+        assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
+        assert_eq!(read(&mut *stream).is_ready(), counts);
+    }
+}
+
 #[test]
 fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
     for (url, name) in [
