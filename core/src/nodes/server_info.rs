@@ -109,7 +109,8 @@ fn uptime(info: &[u8], server_us: u64) -> Option<Duration> {
 
 /// The policy by which the server evicts keys when its memory is full, from `INFO memory`. `None` if it evicts none.
 pub(crate) fn eviction(info: &[u8]) -> Option<&[u8]> {
-    let bounded = number(info, b"maxmemory").is_some_and(|limit: u64| limit > 0);
+    // a server that does not report its limit may have one
+    let bounded = number(info, b"maxmemory") != Some(0_u64);
     field(info, b"maxmemory_policy").filter(|policy| bounded && *policy != b"noeviction")
 }
 

@@ -51,6 +51,12 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
         ),
         // without a memory limit the server evicts no keys
         (evicting(0), false, None),
+        // a server that does not report its limit may have one
+        (
+            evicting(0).replace("maxmemory:", "something:"),
+            false,
+            Some(Problem::Evicts("volatile-lru".into())),
+        ),
     ] {
         let mut config = config(1);
         config.nodes[0].accept_eviction = accept;
