@@ -456,7 +456,9 @@ impl PendingRelease {
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) const fn retarget(&mut self, nodes: NodeSet) {
         self.asked = nodes;
-        if self.report_to.is_none() && !self.retrying.is_empty() {
+        // other hosts run a job again if its mark is late
+        let is_mark = matches!(self.next_owner, Some((Owner::DONE, _)));
+        if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
             // the pause goes on: if nodes disagree, each new map moves the release again
             (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
         } else {

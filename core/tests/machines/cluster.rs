@@ -1281,3 +1281,34 @@ fn maps_that_disagree_do_not_make_a_release_run_in_circles() {
     }
     assert!((2..=15).contains(&releases), "{releases} releases in 10 s");
 }
+
+/// `b` is cut off from the cluster, and `a` takes its slots over. The caller of `finish` has got its report by then.
+#[test]
+fn after_a_failover_the_mark_of_a_job_goes_to_the_new_primary_at_once() {
+    let mut world = World::halves();
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", DONE);
+    let span = millis(60_000);
+    world.client.finish(world.now, lock, span).unwrap();
+    for now in (1_000..20_000).step_by(10) {
+        world.to(now);
+        for host in ["b", "a"] {
+            for command in commands(world.sent(host).as_bytes()) {
+                if command[0] != "CLUSTER" {
+                    world.receive(host, "-CLUSTERDOWN The cluster is down\r\n");
+                } else if now < 15_000 || host == "b" {
+                    world.receive(
+                        host,
+                        &World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]),
+                    );
+                } else {
+                    world.receive(host, &World::slots(&[(0, 16_383, "a")]));
+                    assert!(world.sent("a").contains(script::HANDOVER.sha));
+                    return;
+                }
+            }
+        }
+    }
+    panic!("no new map");
+}
