@@ -7,7 +7,7 @@
 //! costs a second round, but it never breaks the order. After a token that was too low, the client proposes a time a little ahead,
 //! so that a distant client is not outbid again and again. If a token from the clock or counter of one node is too high for the
 //! others, the client tries again without that node's value. If several nodes have such counters, and no quorum is left without
-//! them, the clocks were probably set back. Then the other nodes must accept the high token.
+//! them, the clocks were probably set back. Then the other nodes must accept a token that is just high enough for a quorum.
 //!
 //! It would be wrong to let each node increment its own counter and to take the largest one. If the counters differ, two holders
 //! with the quorums {1, 2} and {1, 3} can get the same number.

@@ -36,7 +36,7 @@ use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::quorum::Decision;
+use crate::quorum::{Decision, Group};
 use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lead};
@@ -350,6 +350,7 @@ impl Acquisition {
         let group = cx.group(keys, granting);
         let server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
         let seen = self.history.as_ref().and_then(|it| it.highest_counter);
+        let seen = self.catch_up_to(cx, group).or(seen);
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);
@@ -427,9 +428,8 @@ impl Acquisition {
         };
         let keys = self.request.keys.clone();
         let mut claim = round.claim(self.request.ttl, queue);
-        claim.catches_up = self.history.as_ref().is_some_and(|it| {
-            let above_counter = it.highest_counter.map(|it| it.saturating_add(1));
-            round.token.map(FencingToken::get) == above_counter && it.must_catch_up(round.group)
+        claim.catches_up = self.catch_up_to(cx, round.group).is_some_and(|counter| {
+            round.token == Some(FencingToken::new(counter.saturating_add(1)))
         });
         let instruction = match adopts {
             Some(Detached { owner: from, .. }) => Instruction::HandOver {
@@ -631,17 +631,29 @@ impl Acquisition {
         vote
     }
 
-    /// Notes whether the counter of a node is far ahead of the clocks. Returns true if the lock must ignore it, because the other
-    /// nodes would refuse a token above it again.
+    /// Notes the counter of a node that has refused our token. Returns true if the lock must ignore it, because the other nodes
+    /// would refuse a token above it again, or must not follow it.
     fn ignores_counter(&mut self, cx: &Context, node: NodeId, counter: u64) -> bool {
         let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
         if !cx.nodes.server_us(cx.now).is_some_and(is_ahead) {
             return false;
         }
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let history = self.history_mut();
-        history.ahead.insert(node);
-        history.has_lowered_token && !history.must_catch_up(group)
+        self.history_mut().note_ahead(node, counter);
+        let State::Acquiring(round) = &self.state else {
+            return self.history().has_lowered_token;
+        };
+        match self.catch_up_to(cx, round.group) {
+            Some(enough) => round.token > Some(FencingToken::new(enough)),
+            None => self.history().has_lowered_token,
+        }
+    }
+
+    /// See [`History::catch_up_to`]. The token of an adoption must also be above that of the ticket.
+    fn catch_up_to(&self, cx: &Context, group: Group) -> Option<u64> {
+        let lead = longest_lead(cx.config.max_ttl);
+        let counter = self.history.as_ref()?.catch_up_to(group, lead)?;
+        let adopted = self.request.adopts.and_then(|it| it.token);
+        Some(counter.max(adopted.map_or(0, FencingToken::get)))
     }
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
@@ -861,7 +873,7 @@ impl Acquisition {
         }
         let history = self.history_mut();
         (history.repeats, history.has_lowered_token) = (0, false);
-        history.ahead = NodeSet::EMPTY;
+        history.ahead.clear();
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);

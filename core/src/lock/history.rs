@@ -1,10 +1,13 @@
 //! What earlier rounds of a lock have shown about the nodes and about other clients.
 
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
 use super::contention::Contention;
 use super::deleted_key::FormerOwner;
 use super::refusals::Refusals;
 use super::round::Round;
-use crate::nodes::id::NodeSet;
+use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Group;
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
@@ -23,8 +26,8 @@ pub(crate) struct History {
     pub(super) highest_counter: Option<u64>,
     /// Since the last pause, a round was repeated because its token was too high.
     pub(super) has_lowered_token: bool,
-    /// Nodes that have reported a counter far ahead of the clocks since the last pause.
-    pub(super) ahead: NodeSet,
+    /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
+    pub(super) ahead: Vec<(NodeId, u64)>,
     /// How many rounds since the last pause were repeated at once, mostly because the token was too low.
     pub(super) repeats: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
@@ -41,14 +44,25 @@ impl History {
         former_owner: FormerOwner::NONE,
         highest_counter: None,
         has_lowered_token: false,
-        ahead: NodeSet::EMPTY,
+        ahead: Vec::new(),
         repeats: 0,
         slow: NodeSet::EMPTY,
     };
 
-    /// Whether the nodes must accept a token that is far ahead of their clocks, because no quorum can grant a lower one. A single
-    /// node may just be wrong, so it never pushes the tokens ahead.
-    pub(super) const fn must_catch_up(&self, group: Group) -> bool {
-        self.ahead.len() > 1 && !group.suffices_without(self.ahead)
+    /// Notes a counter that is far ahead of the clocks.
+    pub(super) fn note_ahead(&mut self, node: NodeId, counter: u64) {
+        self.ahead.retain(|(other, _)| *other != node);
+        self.ahead.push((node, counter));
+        self.ahead.sort_by_key(|(_, counter)| Reverse(*counter));
+    }
+
+    /// If every quorum has a counter that is far ahead of the clocks, the counter that all nodes must catch up with. That is the
+    /// lowest one that gives a quorum, or one that is at most `lead` above it. It is never that of a single node, which may be wrong.
+    pub(super) fn catch_up_to(&self, group: Group, lead: u64) -> Option<u64> {
+        let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
+        let mut counters = voters.map(|(_, counter)| *counter);
+        let spare_nodes = group.voters.len().saturating_sub(group.needed);
+        let needed = counters.clone().nth(spare_nodes.max(1))?;
+        counters.find(|counter| *counter <= needed.saturating_add(lead))
     }
 }

@@ -3,7 +3,7 @@
 use quorlock_core::commands::{Answer, ClockSample, Operation, ServerInfo};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::{
-    AcquireRequest, CommandError, Config, Event, Fencing, FencingToken, Problem, Ttl, Wait,
+    AcquireRequest, CommandError, Config, Event, Fencing, FencingToken, Problem, Quorum, Ttl, Wait,
 };
 
 use crate::support::{
@@ -308,22 +308,65 @@ fn one_counter_far_ahead_does_not_block_the_key() {
     }
 }
 
-/// The clocks were far ahead once, and each node has missed another round then. No two nodes accept the same token by themselves.
+/// Tries once to lock a key with these counters. The nodes compare tokens as the script does, and answer one after the other.
+fn try_with(counters: &mut [u64], quorum: Quorum) -> Option<u64> {
+    let mut world = World::unconnected(&Config {
+        quorum,
+        max_ttl: Ttl::from_millis(10_000),
+        ..fenced(counters.len())
+    });
+    for index in 0..counters.len() {
+        let info = ServerInfo {
+            can_kill: true,
+            clock: Some(clock(&world, 0)),
+            ..ServerInfo::default()
+        };
+        world.ready_with(index, info);
+    }
+    world.acquire(Wait::Try);
+    while let Some(command) = world.next_command() {
+        let Some(token) = command.token.map(FencingToken::get) else {
+            world.answer_all(&command, &Said::Done);
+            continue;
+        };
+        let has_no_limit = encoded(&world, 0, &command).contains(&FencingToken::MAX.to_string());
+        for (index, counter) in counters.iter_mut().enumerate() {
+            let said = if token <= *counter {
+                Said::TokenTooLow(*counter)
+            } else if token > EPOCH.max(*counter) + 2_500_000 && !has_no_limit {
+                Said::TokenTooHigh
+            } else {
+                *counter = token;
+                Said::Done
+            };
+            world.answer(index, &command, said);
+        }
+    }
+    match world.event() {
+        Event::Acquired(acquired) => acquired.token.map(FencingToken::get),
+        _ => None,
+    }
+}
+
+/// The clocks were ahead once, and each node has missed other rounds then. This tries each mix of five counters.
 #[test]
-fn counters_that_are_far_ahead_on_most_nodes_do_not_block_the_key() {
-    let [lower, higher] = [EPOCH + FAR, EPOCH + 2 * FAR];
-    let has_no_limit = |world: &World| {
-        let command = encoded(world, 0, world.last.as_ref().unwrap());
-        command.contains(&FencingToken::MAX.to_string())
-    };
-    for (second, catches_up) in [(lower, true), (EPOCH + MARGIN, false)] {
-        let mut world = world(&[0, 0, 0]);
-        world.acquire(Wait::Try);
-        vote(&mut world, &[higher, second].map(Said::TokenTooLow));
-        assert!(!has_no_limit(&world));
-        assert_eq!(vote(&mut world, &[]), higher + 1);
-        // one wrong node must not push the others ahead
-        assert_eq!(has_no_limit(&world), catches_up);
+fn counters_that_are_far_ahead_neither_block_the_key_nor_follow_a_single_node() {
+    let levels = [0, 3_000_000, 3_000_005, FAR, 2 * FAR].map(|it| EPOCH + it);
+    for (count, quorum) in [
+        (3, Quorum::Majority),
+        (4, Quorum::Majority),
+        (5, Quorum::Majority),
+        (5, Quorum::Votes(4)),
+    ] {
+        for mix in 0..levels.len().pow(count) {
+            let level = |node| levels[mix / levels.len().pow(node) % levels.len()];
+            let mut counters: Vec<u64> = (0..count).map(level).collect();
+            let token = try_with(&mut counters.clone(), quorum);
+            counters.sort_unstable();
+            let second_highest = counters[counters.len() - 2];
+            let is_low_enough = |token| token < second_highest + 5_000_000;
+            assert!(token.is_some_and(is_low_enough), "{token:?}: {counters:?}");
+        }
     }
 }
 

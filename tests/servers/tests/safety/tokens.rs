@@ -145,7 +145,9 @@ fn counters_catch_up_after_all_clocks_were_set_back(plain: &Options) {
         Connection::to(node).call(&[b"ZADD", COUNTERS, score.as_bytes(), &counter]);
     }
     let token = token_of(&client);
-    assert!(token > highest);
-    // the first node has caught up, so it can replace any other one
+    // only one node has the highest counter, so the others do not follow it
+    let second = highest - u64::try_from(AN_HOUR.as_micros()).unwrap();
+    assert!((second + 1..highest).contains(&token), "{token}");
+    // the first node has caught up, so it votes with the second one again
     assert!(token_of(&client_with(&[0, 1])) > token);
 }
