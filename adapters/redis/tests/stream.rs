@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::thread;
 
 use quorlock_redis::Stream;
 use redis::aio::ConnectionLike;
@@ -153,6 +155,22 @@ async fn a_restart_is_noticed_if_the_server_reports_its_uptime_but_no_run_id() {
         assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
         assert_eq!(read(&mut *stream).is_ready(), counts);
     }
+}
+
+/// A server that restarts again and again may be as old as it was at the last command.
+#[tokio::test]
+async fn a_restart_is_noticed_if_the_uptime_has_not_grown() {
+    let answers = [(); 2].map(|()| {
+        [
+            Value::Int(1),
+            Value::BulkString(b"uptime_in_seconds:2\r\n".into()),
+        ]
+    });
+    let answers = answers.into_iter().flatten().map(Ok).collect();
+    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
+    thread::sleep(Duration::from_millis(1_100));
+    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Err(_))));
 }
 
 #[test]
