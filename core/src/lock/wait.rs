@@ -24,6 +24,10 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
+/// The pause while too few nodes vote. It ends when another one does. With short pauses, the empty rounds of thousands of waiters
+/// would leave the client no time to connect.
+const WITHOUT_NODES: Duration = Duration::from_secs(1);
+
 /// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,
 /// unless that node has frozen.
 const DURING_SPLIT_VOTE: u32 = 100;
@@ -42,7 +46,14 @@ impl Acquisition {
             return Next::Stay;
         };
         let held_on = round.held_on();
-        let mut at = cx.now + self.pause(cx, held_on, reason);
+        let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let missing = group.voters.difference(cx.nodes.granting);
+        let mut at = if no_quorum && !group.suffices_without(missing) {
+            cx.now + cx.random.jitter(WITHOUT_NODES)
+        } else {
+            cx.now + self.pause(cx, held_on, reason)
+        };
         let our_turn = self.waiter().is_some() && !round.freed.is_empty();
         if our_turn && self.could_win_without(cx, held_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
@@ -52,7 +63,7 @@ impl Acquisition {
         }
         self.state = State::BackingOff(RetryPlan {
             at,
-            no_quorum: reason == AcquireFailure::Unreachable && !round.redirects.any(),
+            no_quorum,
             held_on,
             our_turn,
             no_room: false,

@@ -1201,3 +1201,23 @@ fn a_node_that_refuses_locks_is_reported_until_it_has_long_voted_again() {
     assert_eq!(changes_at(15_000, failed("WRONGTYPE")), []);
     assert_eq!(changes_at(16_000, failed("MISCONF")), []);
 }
+
+/// With 50,000 waiters, empty rounds would use up the processor, and the client could not connect again in time.
+#[test]
+fn while_no_quorum_can_be_reached_a_waiter_rests_until_a_node_is_back() {
+    let mut world = World::new(3);
+    world.down(0);
+    world.down(1);
+    world.acquire(Wait::Forever);
+    let mut rounds = 0;
+    while world.now < at(10_000) {
+        world.no_command();
+        world.now = world.set.poll_timeout().expect("a next round");
+        world.set.handle_timeout(world.now);
+        rounds += 1;
+    }
+    assert!(rounds <= 20, "{rounds} rounds");
+    world.ready(0);
+    world.set.handle_timeout(world.now);
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 2]));
+}
