@@ -349,8 +349,10 @@ impl Acquisition {
         let granting = cx.nodes.granting;
         let group = cx.group(keys, granting);
         let server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
+        if let Some(counter) = self.catch_up_to(cx, group) {
+            self.history_mut().highest_counter = Some(counter);
+        }
         let seen = self.history.as_ref().and_then(|it| it.highest_counter);
-        let seen = self.catch_up_to(cx, group).or(seen);
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);

@@ -57,12 +57,14 @@ impl History {
     }
 
     /// If every quorum has a counter that is far ahead of the clocks, the counter that all nodes must catch up with. That is the
-    /// lowest one that gives a quorum, or one that is at most `lead` above it. It is never that of a single node, which may be wrong.
+    /// lowest one that gives a quorum, or one that is at most `lead` above it. A single node may be wrong, so it adds at most `lead`.
     pub(super) fn catch_up_to(&self, group: Group, lead: u64) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
-        let mut counters = voters.map(|(_, counter)| *counter);
+        let counters = voters.map(|(_, counter)| *counter);
         let spare_nodes = group.voters.len().saturating_sub(group.needed);
         let needed = counters.clone().nth(spare_nodes.max(1))?;
-        counters.find(|counter| *counter <= needed.saturating_add(lead))
+        // our own grants raise counters too, and a counter may no longer be far ahead when a node reports it again
+        let known = counters.chain(self.highest_counter);
+        known.filter(|it| *it <= needed.saturating_add(lead)).max()
     }
 }

@@ -370,6 +370,37 @@ fn counters_that_are_far_ahead_neither_block_the_key_nor_follow_a_single_node() 
     }
 }
 
+/// Our own grant has raised the counter of the first node, so that node would refuse the same token, and we would lose its vote.
+#[test]
+fn a_round_that_keeps_its_votes_has_a_new_token_while_counters_are_far_ahead() {
+    for first in [EPOCH + FAR, EPOCH + 2 * FAR] {
+        let mut world = world(&[0, 0, 0]);
+        world.acquire(Wait::Try);
+        vote(&mut world, &[]);
+        let round = world.last.clone().unwrap();
+        world.answer(2, &round, Said::TokenTooLow(first));
+        world.answer(1, &round, Said::TokenTooLow(EPOCH + FAR));
+        let rival = || held(round.ttl.as_millis().into());
+        let token = vote(&mut world, &[Said::Done, rival(), rival()]);
+        assert_eq!(token, EPOCH + FAR + 1);
+        world.run_to(20);
+        let next = world.command(Operation::HandOver).token;
+        assert_eq!(next, Some(FencingToken::new(token + 1)));
+    }
+}
+
+/// A rival raises the counters just when the clocks have come close to them.
+#[test]
+fn a_counter_that_is_no_longer_far_ahead_still_raises_the_token() {
+    let counter = EPOCH + u64::from(fenced(3).max_ttl.as_millis()) * 250 + 500;
+    let mut world = world(&[0, 0, 0]);
+    world.acquire(Wait::Try);
+    vote(&mut world, &[counter; 2].map(Said::TokenTooLow));
+    world.now = at(1);
+    vote(&mut world, &[counter + 1; 2].map(Said::TokenTooLow));
+    assert_eq!(vote(&mut world, &[]), counter + 2);
+}
+
 /// The token of the first round comes from the only clock that is known.
 #[test]
 fn a_fast_clock_that_connects_first_does_not_fail_a_single_try() {
