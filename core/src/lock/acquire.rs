@@ -1108,9 +1108,13 @@ impl Acquisition {
                 self.decide(cx)
             }
             State::BackingOff(plan)
-                if grants && plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
+                if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
             {
-                plan.at = cx.now;
+                // a wrong password, for example, may end the wait with an error
+                let problem = cx.nodes.problem(node, cx.now);
+                if grants || problem.is_some_and(|it| it.is_permanent()) {
+                    plan.at = cx.now;
+                }
                 Next::Stay
             }
 

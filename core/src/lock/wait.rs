@@ -6,7 +6,8 @@
 //! a node that was missing is connected ───────┘
 //! ```
 //!
-//! If too few nodes can answer, the pause grows from round to round instead.
+//! If too few nodes vote, the lock pauses for up to a second, or until a node is back. If nodes fail during the rounds, the pause
+//! grows from round to round.
 
 use core::time::Duration;
 
@@ -24,8 +25,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-/// The pause while too few nodes vote. It ends when another one does. With short pauses, the empty rounds of thousands of waiters
-/// would leave the client no time to connect.
+/// The longest pause while too few nodes vote. It ends early when a node votes again. With short pauses, the empty rounds of
+/// thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,

@@ -1221,3 +1221,28 @@ fn while_no_quorum_can_be_reached_a_waiter_rests_until_a_node_is_back() {
     world.set.handle_timeout(world.now);
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 2]));
 }
+
+/// The first round is lost before the last node has refused the password.
+#[test]
+fn a_resting_waiter_fails_at_once_if_too_many_nodes_reject_the_client() {
+    for wait in [Wait::Until(at(400)), Wait::Forever] {
+        let mut world = World::unconnected(&config(3));
+        world.acquire(wait);
+        world.down(0);
+        for index in [1, 2] {
+            let error =
+                quorlock_core::ServerError::new(b"WRONGPASS invalid username-password pair");
+            let state = NodeState::Down(Problem::Server(error));
+            world.set.handle_node(world.now, node(index), state);
+        }
+        let mut failed = None;
+        while failed.is_none() {
+            world.now = world.set.poll_timeout().expect("a timer");
+            world.set.handle_timeout(world.now);
+            let mut events = core::iter::from_fn(|| world.poll_event());
+            failed = events.find(|it| !matches!(it, Event::Node(_)));
+        }
+        assert_eq!(failure(failed.unwrap()).reason, AcquireFailure::Rejected);
+        assert!(world.now <= at(10), "{:?}", world.now);
+    }
+}
