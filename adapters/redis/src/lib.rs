@@ -36,7 +36,8 @@
 //! - All clients of this crate share one thread, which runs until the program ends.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline ends with `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
-//!   also has `CLIENT ID`, which your user must be allowed to run.
+//!   also has `CLIENT ID`, which your user must be allowed to run. If the server reports no run id, its uptime must grow with
+//!   the time. Otherwise, the client assumes a restart, and begins with a new handshake.
 //! - If a failover leaves your connection open to the former primary, the node does not vote until you connect again.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
 //! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
