@@ -1110,9 +1110,8 @@ impl Acquisition {
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
             {
-                // a wrong password, for example, may end the wait with an error
-                let problem = cx.nodes.problem(node, cx.now);
-                if grants || problem.is_some_and(|it| it.is_permanent()) {
+                // Without a quorum, the round sends nothing. It updates the reasons for the error, and a wrong password ends the wait.
+                if grants || cx.lacks_quorum(keys) {
                     plan.at = cx.now;
                 }
                 Next::Stay

@@ -205,6 +205,12 @@ impl Context {
         }
     }
 
+    /// Whether too few nodes vote on these keys at present.
+    pub(crate) fn lacks_quorum(&self, keys: &Keys) -> bool {
+        let group = self.group(keys, self.nodes.granting);
+        !group.suffices_without(group.voters.difference(self.nodes.granting))
+    }
+
     /// The validity of a lease that was requested at `started`; `None` if it has ended.
     pub(crate) fn validity(&self, started: Instant, ttl: Ttl) -> Option<Validity> {
         let until = self.config.drift.valid_until(started, ttl)?;

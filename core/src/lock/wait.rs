@@ -25,8 +25,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-/// The longest pause while too few nodes vote. It ends early when a node votes again. With short pauses, the empty rounds of
-/// thousands of waiters would leave the client no time to connect.
+/// The longest pause while too few nodes vote. It ends early when the state of a node changes. With short pauses, the empty rounds
+/// of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,
@@ -48,9 +48,7 @@ impl Acquisition {
         };
         let held_on = round.held_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let missing = group.voters.difference(cx.nodes.granting);
-        let mut at = if no_quorum && !group.suffices_without(missing) {
+        let mut at = if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)
         } else {
             cx.now + self.pause(cx, held_on, reason)

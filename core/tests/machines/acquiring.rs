@@ -1246,3 +1246,20 @@ fn a_resting_waiter_fails_at_once_if_too_many_nodes_reject_the_client() {
         assert!(world.now <= at(10), "{:?}", world.now);
     }
 }
+
+/// The first round is lost before the last node has refused the connection.
+#[test]
+fn the_error_of_a_resting_waiter_names_a_node_that_has_failed_meanwhile() {
+    let mut world = World::unconnected(&config(3));
+    world.acquire(Wait::Until(at(300)));
+    for index in 0..3 {
+        world.down(index);
+    }
+    for now in [0, 300] {
+        world.now = at(now);
+        world.set.handle_timeout(world.now);
+    }
+    let mut events = core::iter::from_fn(|| world.poll_event());
+    let failed = events.find(|it| !matches!(it, Event::Node(_)));
+    assert_eq!(failure(failed.unwrap()).problems.len(), 3);
+}
