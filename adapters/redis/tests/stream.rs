@@ -35,6 +35,11 @@ impl ConnectionLike for Script {
     }
 }
 
+/// A stream over a connection that has these answers.
+fn stream_with(answers: VecDeque<RedisResult<Value>>) -> Box<dyn Stream> {
+    quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))))
+}
+
 fn write(stream: &mut dyn Stream, commands: usize) -> Poll<io::Result<usize>> {
     let bytes = b"*1\r\n$4\r\nTIME\r\n".repeat(commands);
     stream.poll_write(&mut Context::from_waker(Waker::noop()), &bytes)
@@ -62,7 +67,7 @@ async fn no_answer_follows_an_error() {
         Ok(Value::Int(3)),
         info(),
     ];
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers.into()))));
+    let mut stream = stream_with(answers.into());
     assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
     assert!(matches!(write(&mut *stream, 2), Poll::Ready(Err(_))));
     assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
@@ -79,7 +84,7 @@ async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
     for second in [busy, Ok(without_run_id), Ok(Value::Nil)] {
         let info = Value::BulkString(b"run_id:first\r\n".into());
         let answers = [Ok(Value::Int(1)), Ok(info), Ok(Value::Int(2)), second];
-        let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers.into()))));
+        let mut stream = stream_with(answers.into());
         assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
         assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
         let written = write(&mut *stream, 1);
@@ -95,7 +100,7 @@ async fn no_wait_counts_after_redis_rs_has_connected_again() {
     // the answers to `WAIT`, `INFO` and `CLIENT ID`
     let answers = [7, 7, 8].map(|id| [Value::Int(1), Value::Nil, Value::Int(id)]);
     let answers = answers.into_iter().flatten().map(Ok).collect();
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let mut stream = stream_with(answers);
     for counts in [true, true, false] {
         let wait = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n9\r\n";
         let written = stream.poll_write(&mut Context::from_waker(Waker::noop()), wait);
@@ -111,7 +116,7 @@ async fn many_commands_go_out_in_several_pipelines() {
     const COMMANDS: usize = 100_000;
     let mut answers = VecDeque::new();
     answers.resize_with(2 * COMMANDS, || Ok(Value::Int(1)));
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let mut stream = stream_with(answers);
     let bytes = b"*1\r\n$4\r\nTIME\r\n".repeat(COMMANDS);
     let (mut rest, mut replies) = (bytes.as_slice(), Vec::new());
     let mut cx = Context::from_waker(Waker::noop());
@@ -133,7 +138,7 @@ async fn a_restart_is_noticed_if_a_path_of_the_server_is_not_utf_8() {
         [Value::Int(1), Value::BulkString(info)]
     });
     let answers = answers.into_iter().flatten().map(Ok).collect();
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let mut stream = stream_with(answers);
     for counts in [true, false] {
         let written = write(&mut *stream, 1);
         assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
@@ -149,7 +154,7 @@ async fn a_restart_is_noticed_if_the_server_reports_its_uptime_but_no_run_id() {
         [Value::Int(1), Value::BulkString(info.into())]
     });
     let answers = answers.into_iter().flatten().map(Ok).collect();
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let mut stream = stream_with(answers);
     for counts in [true, true, true, false] {
         let written = write(&mut *stream, 1);
         assert_eq!(matches!(written, Poll::Ready(Ok(_))), counts);
@@ -167,7 +172,7 @@ async fn a_restart_is_noticed_if_the_uptime_has_not_grown() {
         ]
     });
     let answers = answers.into_iter().flatten().map(Ok).collect();
-    let mut stream = quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))));
+    let mut stream = stream_with(answers);
     assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
     thread::sleep(Duration::from_millis(1_100));
     assert!(matches!(write(&mut *stream, 1), Poll::Ready(Err(_))));
