@@ -1238,12 +1238,12 @@ fn a_resting_waiter_fails_at_once_if_too_many_nodes_reject_the_client() {
         let mut failed = None;
         while failed.is_none() {
             world.now = world.set.poll_timeout().expect("a timer");
+            assert!(world.now <= at(10), "{:?}", world.now);
             world.set.handle_timeout(world.now);
             let mut events = core::iter::from_fn(|| world.poll_event());
             failed = events.find(|it| !matches!(it, Event::Node(_)));
         }
         assert_eq!(failure(failed.unwrap()).reason, AcquireFailure::Rejected);
-        assert!(world.now <= at(10), "{:?}", world.now);
     }
 }
 
