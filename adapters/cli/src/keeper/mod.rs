@@ -149,7 +149,8 @@ impl Keeper {
         move || {
             let mut processes = tree::descendants_through(|child| Some(child) == keeper);
             processes.retain(|pid| Some(*pid) != keeper);
-            tree::kill_all(processes, None);
+            // a child that the keeper has just started is still in the keeper's group
+            tree::kill_all(processes, keeper);
         }
     }
 

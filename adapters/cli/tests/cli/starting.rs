@@ -124,6 +124,20 @@ fn the_command_does_not_start_after_the_lease() {
     assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
 }
 
+/// A new child is in the process group of the keeper until it sets its own. If `quorlock` kills it at that moment, the keeper must
+/// survive to report the end.
+#[test]
+fn a_keeper_that_starts_the_command_too_late_is_not_killed_with_its_child() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "pid_t quorlock = getppid(); kill(quorlock, SIGSTOP); sleep(1);
+        if (!vfork()) { kill(quorlock, SIGCONT); sleep(10); _exit(0); } SPAWN;";
+    let words = ["--ttl", "1s", "key", "touch", "ran"];
+    let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+}
+
 /// The first renewal finds the other owner after 3.3 s. A command that ignores `SIGTERM` would then have 5 s to clean up.
 #[test]
 fn a_command_that_was_not_started_gets_no_time_to_clean_up() {
