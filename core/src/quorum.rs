@@ -89,6 +89,11 @@ impl Group {
         }
     }
 
+    /// Whether these nodes are enough for a quorum.
+    pub(crate) const fn suffices_with(self, nodes: NodeSet) -> bool {
+        self.voters.intersection(nodes).len() >= self.needed
+    }
+
     /// Whether the other nodes are enough for a quorum.
     pub(crate) const fn suffices_without(self, without: NodeSet) -> bool {
         self.voters.difference(without).len() >= self.needed

@@ -179,9 +179,9 @@ impl Context {
         let (granting, busy) = (self.nodes.granting, self.busy);
         let may_send = self.commands.len() < self.batch();
         move |group| {
-            let missing = group.voters.difference(granting);
             may_send
-                && (group.suffices_without(missing.union(busy)) || !group.suffices_without(missing))
+                && (group.suffices_with(granting.difference(busy))
+                    || !group.suffices_with(granting))
         }
     }
 
@@ -208,7 +208,7 @@ impl Context {
     /// Whether too few nodes vote on these keys at present.
     pub(crate) fn lacks_quorum(&self, keys: &Keys) -> bool {
         let group = self.group(keys, self.nodes.granting);
-        !group.suffices_without(group.voters.difference(self.nodes.granting))
+        !group.suffices_with(self.nodes.granting)
     }
 
     /// The validity of a lease that was requested at `started`; `None` if it has ended.

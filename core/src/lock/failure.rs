@@ -116,8 +116,8 @@ impl Acquisition {
             return (Some(self.failure(cx, &round)), self.problems(cx, &round));
         }
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let unusable = group.voters.difference(cx.nodes.granting);
-        if !group.suffices_without(unusable) {
+        if !group.suffices_with(cx.nodes.granting) {
+            let unusable = group.voters.difference(cx.nodes.granting);
             let problems = cx.nodes.problems(unusable, cx.now).collect();
             return (Some(AcquireFailure::Unreachable), problems);
         }

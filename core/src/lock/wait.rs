@@ -265,18 +265,16 @@ impl Acquisition {
     /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.
     fn is_told_enough(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let telling = self.pushed_by.intersection(group.voters);
         self.request.adopts.is_none()
-            && telling.len() >= group.needed
+            && group.suffices_with(self.pushed_by)
             && !group.suffices_without(held_on)
     }
 
     /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.
     pub(super) fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let unusable = group.voters.difference(cx.nodes.granting);
-        let missing = cx.nodes.late_at(cx.now).union(unusable);
-        group.suffices_without(refusing.union(missing))
+        let missing = cx.nodes.late_at(cx.now).union(refusing);
+        group.suffices_with(cx.nodes.granting.difference(missing))
     }
 }
 
