@@ -290,7 +290,7 @@ pub struct Inspected {
 /// Who held a lock when the nodes were asked. This may have changed since, so it does not replace a lock of your own.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holder {
-    /// No owner has a quorum, but so many nodes have a key or a mark that no client gets the lock. That lasts for this long, unless
+    /// No owner has a quorum, but keys or marks on the nodes keep every client from getting one. That lasts for this long, unless
     /// the keys are released or renewed; `None` if they never expire. It also happens for a moment when clients compete.
     Blocked(Option<Duration>),
     /// A job is done, and a quorum of nodes has marked it. No client gets the lock for this long.

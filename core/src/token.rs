@@ -2,12 +2,17 @@
 //!
 //! The client proposes a token, and each node compares it with its counter for the key. A node grants only a token above the
 //! counter, and then raises the counter to the token. The quorums of two holders share a node, so the later holder has the larger
-//! token. That does not depend on clocks. The client proposes the time of the servers, so one round is nearly always enough. This
-//! also keeps the order after a node has lost its counter and was in quarantine. All keys share 65,536 counters: now and then that
-//! costs a second round, but it never breaks the order. After a token that was too low, the client proposes a time a little ahead,
-//! so that a distant client is not outbid again and again. If a token from the clock or counter of one node is too high for the
-//! others, the client tries again without that node's value. If several nodes have such counters, and no quorum is left without
-//! them, the clocks were probably set back. Then the other nodes must accept a token that is just high enough for a quorum.
+//! token. That does not depend on clocks.
+//!
+//! The client proposes the time of the servers, so one round is nearly always enough. This also keeps the order after a node has
+//! lost its counter and was in quarantine. All keys share 65,536 counters: now and then that costs a second round, but it never
+//! breaks the order.
+//!
+//! If nodes refuse a token, the client proposes another one:
+//! * After a token that was too low, it proposes a time a little ahead. So a distant client is not outbid again and again.
+//! * If a token from the clock or counter of one node is too high for the others, it ignores the value of that node.
+//! * If several nodes have such counters, and no quorum is left without them, the clocks were probably set back. Then the other
+//!   nodes must accept a token that is just high enough for a quorum.
 //!
 //! It would be wrong to let each node increment its own counter and to take the largest one. If the counters differ, two holders
 //! with the quorums {1, 2} and {1, 3} can get the same number.

@@ -192,7 +192,7 @@ impl PasswordFile {
                 let present = self.read_file().ok();
                 present.filter(|it| !it.password.is_empty()).unwrap_or(last)
             }
-            // a second read of a pipe could block for good
+            // a second read of a pipe could block forever
             Some(last) => last,
         };
         Ok(last.insert(credentials).clone())

@@ -240,7 +240,7 @@ impl<T, const N: usize> PemFiles<T, N> {
     }
 
     fn current(&self) -> Arc<T> {
-        // a second read of a pipe could block for good
+        // a second read of a pipe could block forever
         if self.paths.iter().all(|path| path.is_file()) {
             match (self.read)(&self.paths) {
                 Ok(content) => *locked(&self.last) = Arc::new(content),

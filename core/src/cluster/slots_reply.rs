@@ -12,7 +12,7 @@ use crate::cluster::endpoint::Endpoint;
 use crate::cluster::slots::HashSlot;
 use crate::wire::reply::integer;
 
-/// The question.
+/// The words of the command.
 pub(crate) const COMMAND: [&[u8]; 2] = [b"CLUSTER", b"SLOTS"];
 
 /// A range of slots, and the primary that has them.

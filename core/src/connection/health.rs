@@ -74,7 +74,7 @@ pub(crate) enum LinkPhase {
     Handshake,
     /// In use.
     Ready,
-    /// Closed for good.
+    /// Closed, and never opened again.
     Shut,
     /// In use, but the node has not answered for too long.
     Stalled,

@@ -20,7 +20,7 @@ const LATE: Duration = Duration::from_millis(200);
 /// That is less than the second for which a job waits.
 const DISTANT: Duration = Duration::from_millis(800);
 
-/// The questions that are not fully answered yet.
+/// The inspections that some nodes have not answered yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
     open: Slab<Inspection>,
@@ -45,7 +45,7 @@ impl Inspections {
         self.open.len()
     }
 
-    /// When the next question ends without all answers.
+    /// When the next inspection ends without all answers.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         self.open.next_timeout()
     }
@@ -124,14 +124,14 @@ impl Inspections {
         true
     }
 
-    /// Ends the questions that are due.
+    /// Ends the inspections that are due.
     pub(super) fn on_timeout(&mut self, cx: &mut Context) {
         while let Some(id) = self.open.pop_due(cx.now) {
             self.give_up(cx, id, &CommandError::NotSent(Problem::Silent));
         }
     }
 
-    /// Ends all questions, because the client ends.
+    /// Ends all inspections, because the client ends.
     pub(super) fn close(&mut self, cx: &mut Context) {
         for id in self.open.ids() {
             self.give_up(cx, id, &CommandError::ConnectionLost);

@@ -61,8 +61,8 @@ const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 /// [`CoreClient`](crate::CoreClient) is built on this. If you have a Redis client, you can use `Locks` alone. Send each
 /// [`Command`] to the nodes that it names, encoded with the [`options`](Self::options) of each node. Return each [`Answer`] with
 /// the id of the command, after you have passed the time of the server to [`handle_clock`](Self::handle_clock). Call
-/// [`handle_node`](Self::handle_node) when a node connects or disconnects. With [`Config::replication`], some commands need a
-/// second question: see [`Replication`](crate::Replication).
+/// [`handle_node`](Self::handle_node) when a node connects or disconnects. With [`Config::replication`], some commands must be
+/// followed by `WAIT`: see [`Replication`](crate::Replication).
 ///
 /// **Order matters.** Each node must execute the commands in the order in which you polled them, because a release is sent after
 /// its acquire without waiting for the answer. If a connection ends, first return
@@ -247,7 +247,7 @@ impl Locks {
     /// Asks the nodes who holds a lock. `Inspected` follows, with `user_data`.
     ///
     /// # Errors
-    /// The client is closed, no lock can have this key, or too many questions are open.
+    /// The client is closed, no lock can have this key, or too many inspections have no result yet.
     pub fn inspect(
         &mut self,
         now: Instant,

@@ -76,17 +76,17 @@ impl Replication {
         }
     }
 
-    /// Whether the question must wait for the answer to the command, and so needs a write of its own.
+    /// Whether [`encode`](Self::encode) must be sent only after the answer to the command, in a write of its own.
     ///
-    /// With `WAITAOF`, the replicas report what they have on disk. If a replica reads the question together with the command, it
-    /// answers before it has written the command to disk, even with `appendfsync always`. Its next report comes a second later
-    /// (measured: 875 ms on Redis 8.2 and Valkey 9.1, and 1 ms with two writes).
+    /// With `WAITAOF`, the replicas report what they have on disk. If a replica reads the request for that report together with the
+    /// command, it answers before it has written the command to disk, even with `appendfsync always`. Its next report comes a second
+    /// later (measured: 875 ms on Redis 8.2 and Valkey 9.1, and 1 ms with two writes).
     #[must_use]
     pub const fn needs_own_write(self) -> bool {
         self.fsync
     }
 
-    /// Appends the question of how many replicas have all earlier commands.
+    /// Appends `WAIT` or `WAITAOF`, which asks how many replicas have all earlier commands.
     pub fn encode(self, out: &mut BytesMut) {
         // 0 would mean no timeout; the configuration does not allow it
         let timeout = self.millis().unwrap_or(1);
@@ -102,7 +102,7 @@ impl Replication {
         encode::bulk_integer(out, i64::from(timeout));
     }
 
-    /// The same question for 0 replicas: the answer shows whether this user may ask it.
+    /// Appends the same command for 0 replicas. Its answer shows whether this user may send it.
     pub(crate) const fn trial(self) -> &'static [&'static [u8]] {
         if self.fsync {
             &[b"WAITAOF", b"1", b"0", b"1"]
@@ -111,7 +111,7 @@ impl Replication {
         }
     }
 
-    /// The number of replicas in the answer, or 0 for an error. `None` if this is no answer to the question.
+    /// The number of replicas in the answer, or 0 for an error. `None` if this is no answer to `WAIT` or `WAITAOF`.
     #[must_use]
     pub fn count(self, reply: Value<'_>) -> Option<u32> {
         if matches!(reply, Value::Error(_) | Value::BulkError(_)) {

@@ -100,7 +100,7 @@ pub struct StoredLock {
 /// The answer of a node that was asked to arm itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ArmReply {
-    /// It votes.
+    /// The node votes.
     Armed,
     /// The node was armed with another longest lease, in milliseconds.
     OtherMaxTtl(u64),

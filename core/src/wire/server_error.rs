@@ -24,7 +24,7 @@ pub struct ServerError {
 pub enum ErrorKind {
     /// The node does not vote now, but may later: it is loading, busy, read-only or full.
     Transient,
-    /// The node refuses until somebody changes the server or the client: credentials, permissions, a key of another type, an
+    /// The node refuses until an operator changes the server or the client: credentials, permissions, a key of another type, an
     /// unknown command.
     Permanent,
     /// The server does not know the digest of the script: send the text, once.
