@@ -35,7 +35,7 @@
 //!   limit of your connection.
 //! - All clients of this crate share one thread, which runs until the program ends.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
-//! - Each pipeline ends with `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
+//! - Each pipeline has an `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
 //!   also has `CLIENT ID`, which your user must be allowed to run. If the server reports no run id, its uptime must grow with
 //!   the time. Otherwise, the client assumes a restart, and begins with a new handshake.
 //! - If a failover leaves your connection open to the former primary, the node does not vote until you connect again.
@@ -45,7 +45,6 @@
 //!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
 
 use core::fmt;
-use core::iter;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -203,11 +202,12 @@ impl<C: Connection> Commands<C> {
     /// redis-rs does not say when it has connected again, perhaps to a server that has restarted and lost its locks. So the answers
     /// only count if the server still has the same run id afterwards. If not, the stream fails, and the
     /// client connects again.
-    fn send(&mut self, commands: &[Frame]) {
+    ///
+    /// A `wait` goes last. If Valkey 9.1 reads it together with half of a later command, it stops answering (valkey #4531).
+    fn send(&mut self, commands: &[Frame], wait: Option<&Frame>) {
         let (mut pipeline, mut are_sent) = (redis::pipe(), Vec::new());
         for command in commands {
-            let words = command.value().as_items().into_iter().flatten();
-            let words: Vec<&[u8]> = words.filter_map(|word| word.as_bytes()).collect();
+            let words = words(command);
             let is_sent = !matches!(
                 *words,
                 [
@@ -215,18 +215,22 @@ impl<C: Connection> Commands<C> {
                     ..
                 ]
             );
-            if matches!(*words, [b"WAIT" | b"WAITAOF", ..]) {
-                self.client_id.get_or_insert_default();
-            }
             if is_sent {
                 pipeline.add_command(Cmd::new()).arg(words);
             }
             are_sent.push(is_sent);
         }
         pipeline.cmd("INFO").arg("server");
+        let waits = wait.is_some();
+        if waits {
+            self.client_id.get_or_insert_default();
+        }
         let client_id = self.client_id.clone();
         if client_id.is_some() {
             pipeline.cmd("CLIENT").arg("ID");
+        }
+        if let Some(wait) = wait {
+            pipeline.add_command(Cmd::new()).arg(words(wait));
         }
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
@@ -234,6 +238,7 @@ impl<C: Connection> Commands<C> {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
             let mut values = values.await.map_err(io::Error::other)?.into_iter();
+            let replicas = if waits { values.next_back() } else { None };
             if let Some(first) = client_id {
                 check_client_id(&first, values.next_back().as_ref())?;
             }
@@ -252,6 +257,9 @@ impl<C: Connection> Commands<C> {
                     let error = b"ERR unknown command: the connection is shared";
                     encode::error(&mut answers, error);
                 }
+            }
+            if let Some(replicas) = replicas {
+                encode_value(&replicas, &mut answers);
             }
             Ok(answers)
         };
@@ -293,15 +301,30 @@ impl<C: Connection> Stream for Commands<C> {
         }
         let bytes = bytes.get(..PIPELINE).unwrap_or(bytes);
         self.written.extend_from_slice(bytes);
-        let commands = iter::from_fn(|| self.decoder.decode_frame(&mut self.written).transpose());
-        let commands: Result<Vec<Frame>, _> = commands.collect();
-        self.send(&commands.map_err(io::Error::other)?);
+        let (mut commands, mut wait, mut taken) = (Vec::new(), None, bytes.len());
+        let mut next = || self.decoder.decode_frame(&mut self.written);
+        while let Some(command) = next().map_err(io::Error::other)? {
+            if matches!(*words(&command), [b"WAIT" | b"WAITAOF", ..]) {
+                // the client writes the rest again, for the next pipeline
+                taken -= self.written.split().len();
+                wait = Some(command);
+                break;
+            }
+            commands.push(command);
+        }
+        self.send(&commands, wait.as_ref());
         // polls the new commands once, so that they are sent and can wake the task
         if self.receive(cx)? {
             cx.waker().wake_by_ref();
         }
-        Poll::Ready(Ok(bytes.len()))
+        Poll::Ready(Ok(taken))
     }
+}
+
+/// The name and the arguments of a command.
+fn words(command: &Frame) -> Vec<&[u8]> {
+    let words = command.value().as_items().into_iter().flatten();
+    words.filter_map(|word| word.as_bytes()).collect()
 }
 
 /// Reads the answer to `INFO server`.

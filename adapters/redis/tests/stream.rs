@@ -97,8 +97,8 @@ async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
 /// `WAIT` confirms only the writes of its own connection, so on a new one it counts replicas that lack the lock.
 #[tokio::test]
 async fn no_wait_counts_after_redis_rs_has_connected_again() {
-    // the answers to `WAIT`, `INFO` and `CLIENT ID`
-    let answers = [7, 7, 8].map(|id| [Value::Int(1), Value::Nil, Value::Int(id)]);
+    // the answers to `INFO`, `CLIENT ID` and `WAIT`
+    let answers = [7, 7, 8].map(|id| [Value::Nil, Value::Int(id), Value::Int(1)]);
     let answers = answers.into_iter().flatten().map(Ok).collect();
     let mut stream = stream_with(answers);
     for counts in [true, true, false] {

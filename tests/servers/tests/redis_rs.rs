@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use quorlock_redis::{
-    AcquireError, Guard, LostCause, Runtime, Stream, Task, Timer, Timing, TokioRuntime, Verdict,
+    AcquireError, Guard, LostCause, Replication, RestartCheck, Runtime, Stream, Task, Timer,
+    Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background, wait_until};
@@ -350,6 +351,32 @@ fn commands_keep_their_order_on_a_crowded_connection() {
                 .await
                 .unwrap();
             assert_eq!(&reply, expected);
+        }
+    });
+}
+
+quorlock_tests::on_each_make!(newer than Redis 7: bursts_of_grants_wait_for_a_replica);
+
+/// If Valkey 9.1 reads a `WAIT` and half of a later command, it stops answering until further bytes arrive (valkey #4531).
+fn bursts_of_grants_wait_for_a_replica(plain: &Options) {
+    let _turn = quorlock_tests::turn::take();
+    let (primary, replica) = (Server::start(plain), Server::start(plain));
+    replica.follow(&primary);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(primary.url()).unwrap();
+        let connection = client.get_connection_manager().await.unwrap();
+        let builder = quorlock_redis::builder([("node", connection)]).unwrap();
+        let builder = builder.restart_check(RestartCheck::Off);
+        let client = builder.replicas(Replication::new(1)).build().unwrap();
+        for burst in 0..20 {
+            let ask = |number| {
+                let request = client.lock(format!("{burst}:{number}"));
+                tokio::spawn(request.acquire_within(Duration::from_secs(3)))
+            };
+            let mut held = Vec::new();
+            for task in (0..500).map(ask).collect::<Vec<_>>() {
+                held.push(task.await.unwrap().unwrap());
+            }
         }
     });
 }
