@@ -162,7 +162,10 @@ impl Semaphore {
             return Ok(guard);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait = |permit: &&Request| Box::pin(wait_for((*permit).clone(), left));
+        let wait = |permit: &&Request| {
+            let client = permit.client();
+            Box::pin(wait_for((*permit).clone(), left).map(|decided| (decided, client)))
+        };
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
@@ -177,14 +180,15 @@ impl Semaphore {
         };
         let mut span = STEP;
         let mut step = pause(span);
-        let (mut contended, mut outage) = (None, None);
+        let (mut contended, mut outage, mut gone) = (None, None, Vec::new());
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
-                Either::Left(((decided, _, mut still), _)) => {
+                Either::Left((((decided, client), _, mut still), _)) => {
+                    gone.extend(matches!(decided, Err(AcquireError::Closed)).then_some(client));
                     if decided.is_err() && !left().is_zero() {
                         // a permit may be refused permanently, and others may be on other nodes
-                        still.extend(others.next().map(wait));
+                        still.extend(others.find(|it| !gone.contains(&it.client())).map(wait));
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),

@@ -607,6 +607,24 @@ fn a_whole_crowd_finds_the_only_free_permit() {
     });
 }
 
+/// Each caller would ask for each permit, and block its thread meanwhile.
+#[test]
+fn a_closed_client_is_not_asked_for_its_other_permits() {
+    let world = Hosts::new(1, 0);
+    let clients = [(); 2].map(|()| world.builder().build().unwrap());
+    let keys = permit_keys(b"gpu", 1_000).enumerate();
+    let permits = Semaphore::over(keys.map(|(number, key)| clients[number % 2].lock(key)));
+    world.run(async move {
+        for client in &clients {
+            client.close(Duration::ZERO).await;
+        }
+        let refused = permits.acquire().await.unwrap_err();
+        assert!(matches!(refused, AcquireError::Closed), "{refused}");
+        let requests: u64 = clients.iter().map(|it| it.metrics().failed).sum();
+        assert!(requests < 10, "{requests}");
+    });
+}
+
 /// Each client names the keys in another order. Fair queues refuse single tries, so all clients soon hold a key while they wait.
 #[test]
 fn a_crowd_that_wants_the_same_parts_does_not_wait_in_a_circle() {
