@@ -69,7 +69,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
-/// `Semaphore`.
+/// `Semaphore`. After its first try of all permits, a caller tries at most 40 a second. So a lone caller may need 25 s to find the
+/// one that has become free among 1,000.
 ///
 /// ```no_run
 /// # async fn render(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
@@ -240,6 +241,12 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
         tries.waiting.retain(|(number, _)| *number >= first);
         if tries.are_done() {
             break;
+        }
+        if tried == permits.len() {
+            // callers begin with neighbouring permits, and would go on to try the same ones at the same time
+            let random = getrandom::u32().unwrap_or_default() as usize;
+            let start = random % tries.waiting.len().max(1);
+            tries.waiting.rotate_left(start);
         }
         if tried >= permits.len() {
             let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);

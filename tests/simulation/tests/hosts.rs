@@ -625,6 +625,26 @@ fn a_closed_client_is_not_asked_for_its_other_permits() {
     });
 }
 
+/// Callers of one semaphore begin with neighbouring permits. If they went on in step, they would be no faster than one caller.
+#[test]
+fn callers_search_different_parts_of_a_large_semaphore() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let permits = Semaphore::new(&client, "gpu", 400);
+    world.clone().run(async move {
+        let mut held = Vec::new();
+        for _ in 0..400 {
+            held.push(permits.acquire().await.unwrap());
+        }
+        let callers = crowd(&world, &permits, 16);
+        world.sleep(Duration::from_secs(1)).await;
+        // one caller needs 10 s to get there
+        drop(held.swap_remove(390));
+        world.sleep(Duration::from_secs(7)).await;
+        assert!(callers.iter().any(smol::Task::is_finished));
+    });
+}
+
 /// Each client names the keys in another order. Fair queues refuse single tries, so all clients soon hold a key while they wait.
 #[test]
 fn a_crowd_that_wants_the_same_parts_does_not_wait_in_a_circle() {
