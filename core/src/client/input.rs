@@ -55,7 +55,7 @@ impl CoreClient {
         let found = reader.found;
         // this needs no new stall timer: that of the command before it is still running
         if !link.granted.is_empty() && link.open_waits == 0 {
-            link.ask_for_replicas(now, &self.replicas);
+            link.ask_for_replicas(now);
         }
         let recovered = link.has_recovered(now, &self.config.timing);
         if let Some(problem) = found.out_of_step {

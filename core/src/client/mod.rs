@@ -69,8 +69,6 @@ pub struct CoreClient {
     releases: Vec<Command>,
     /// The command that is being sent, encoded once for all its nodes.
     scratch: BytesMut,
-    /// The encoded `WAIT` or `WAITAOF`; empty if no replicas are needed.
-    replicas: BytesMut,
 }
 
 /// What the caller of [`CoreClient::poll`] has to do next.
@@ -116,10 +114,6 @@ impl CoreClient {
         config.timing.stall_after = config.timing.stall_after.max(least);
         let (limits, replication) = (config.limits.decoder, config.replication);
         let link = |node: &_| Link::new(Clone::clone(node), limits, replication);
-        let mut replicas = BytesMut::new();
-        if let Some(replication) = replication {
-            replication.encode(&mut replicas);
-        }
         let config = Arc::new(config);
         let mut client = Self {
             locks: Locks::new(Arc::clone(&config), now)?,
@@ -132,7 +126,6 @@ impl CoreClient {
             counts: Vec::new(),
             releases: Vec::new(),
             scratch: BytesMut::new(),
-            replicas,
             config,
         };
         for node in NodeSet::first(client.links.len()) {
@@ -632,10 +625,11 @@ impl CoreClient {
             | Operation::Repair
             | Operation::Set => link.session.send(now, request, &self.scratch),
         }
-        if replication.is_some_and(|it| it.is_for(operation) && !it.needs_own_write())
+        // `WAITAOF` may block the connection for a second, so it is sent only after the node has granted something
+        if replication.is_some_and(|it| it.is_for(operation) && !it.fsync)
             && link.open_waits < OPEN_WAITS
         {
-            link.ask_for_replicas(now, &self.replicas);
+            link.ask_for_replicas(now);
         }
         if link.session.in_flight() >= self.locks.cx.batch() {
             // `use_room` checks this more exactly

@@ -1,7 +1,10 @@
 //! Keeps a connection to one node: connects, notices silence, tries again.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::time::Duration;
+
+use bytes::BytesMut;
 
 use super::Session;
 use crate::config::{Config, Credentials, NodeConfig, Timing};
@@ -60,6 +63,8 @@ pub(crate) struct Link {
     ready_since: Instant,
     /// How long the server may delay an answer because it waits for replicas.
     replicas_take: Duration,
+    /// The encoded commands that count the replicas; empty if no replicas are needed.
+    waits: Vec<(NodeRequest, BytesMut)>,
     /// When the client next tries a second connection, if this one is still silent.
     probe_at: Instant,
     /// When the server last answered on a second connection.
@@ -105,8 +110,19 @@ impl Link {
         limits: quorlock_resp::DecodeLimits,
         replication: Option<Replication>,
     ) -> Self {
+        let preceding = replication.and_then(Replication::preceding_wait);
+        let waits = [
+            (NodeRequest::Unchecked, preceding),
+            (NodeRequest::Replicas, replication),
+        ];
+        let waits = waits.into_iter().filter_map(|(request, wait)| {
+            let mut command = BytesMut::new();
+            wait?.encode(&mut command);
+            Some((request, command))
+        });
         Self {
             conn: None,
+            waits: waits.collect(),
             session: Session::new(config, limits).waiting_for(replication),
             replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
@@ -122,10 +138,12 @@ impl Link {
         }
     }
 
-    /// Sends the encoded `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
-    pub(crate) fn ask_for_replicas(&mut self, now: Instant, question: &[u8]) {
+    /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
+    pub(crate) fn ask_for_replicas(&mut self, now: Instant) {
         self.open_waits += 1;
-        self.session.send(now, NodeRequest::Replicas, question);
+        for (request, command) in &self.waits {
+            self.session.send(now, *request, command);
+        }
     }
 
     /// Call this before a command that may raise a token counter. It sends the [`PADDING`]: not for the first few

@@ -19,9 +19,9 @@ use super::reply::{AcquireReply, Answer, ExtendReply, integer};
 ///
 /// [`CoreClient`](crate::CoreClient) does everything that this needs. If you use [`Locks`](crate::commands::Locks) with your own
 /// Redis client, send [`encode`](Self::encode) directly after each command that [`is_for`](Self::is_for) names, on the same
-/// connection. If [`needs_own_write`](Self::needs_own_write) is true, send it only after the answer to the command. Then pass
-/// both answers to [`judge`](Self::judge), which returns the vote. If the connection ends between the two answers, the answer is
-/// [`CommandError::ConnectionLost`](crate::CommandError).
+/// connection. With `fsync`, send the [`preceding_wait`](Self::preceding_wait) between them. Then pass the answer to the command
+/// and the [`count`](Self::count) to [`judge`](Self::judge), which returns the vote. If the connection ends before the count
+/// arrives, the answer is [`CommandError::ConnectionLost`](crate::CommandError).
 ///
 /// ```
 /// use quorlock_core::{Replication, commands::{AcquireReply, Answer}};
@@ -76,20 +76,29 @@ impl Replication {
         }
     }
 
-    /// Whether [`encode`](Self::encode) must be sent only after the answer to the command, in a write of its own.
+    /// With `fsync`, the `WAIT` that must come directly before the `WAITAOF`. Its answer does not matter. It may take half of the
+    /// `timeout`, but at most 100 ms.
     ///
-    /// With `WAITAOF`, the replicas report what they have on disk. If a replica reads the request for that report together with the
-    /// command, it answers before it has written the command to disk, even with `appendfsync always`. Its next report comes a second
-    /// later (measured: 875 ms on Redis 8.2 and Valkey 9.1, and 1 ms with two writes).
+    /// `WAITAOF` asks the replicas what they have on disk. If a replica reads that request together with a write, it answers before
+    /// the write is on its disk, even with `appendfsync always`. Its next report comes up to a second later. After the `WAIT`, the
+    /// replica has read all writes of this connection.
     #[must_use]
-    pub const fn needs_own_write(self) -> bool {
-        self.fsync
+    pub fn preceding_wait(self) -> Option<Self> {
+        self.fsync.then(|| Self {
+            fsync: false,
+            timeout: (self.timeout / 2).min(Duration::from_millis(100)),
+            ..self
+        })
     }
 
     /// Appends `WAIT` or `WAITAOF`, which asks how many replicas have all earlier commands.
     pub fn encode(self, out: &mut BytesMut) {
-        // 0 would mean no timeout; the configuration does not allow it
-        let timeout = self.millis().unwrap_or(1);
+        let used = self
+            .preceding_wait()
+            .map_or(Duration::ZERO, |it| it.timeout);
+        let timeout = self.timeout.saturating_sub(used);
+        // 0 would mean no timeout
+        let timeout = Self { timeout, ..self }.millis().unwrap_or(1);
         if self.fsync {
             encode::array(out, 4);
             encode::bulk(out, b"WAITAOF");

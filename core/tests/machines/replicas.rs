@@ -414,7 +414,9 @@ fn replies_to_wait_and_waitaof() {
     assert_eq!(memory.count(Value::Null), None);
 }
 
-const WAITAOF: &str = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$3\r\n200\r\n";
+/// The two commands share the timeout of 200 ms.
+const WAITAOF: &str = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$3\r\n100\r\n\
+    *4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$3\r\n100\r\n";
 
 /// One node that must have the lock on disk, together with one replica.
 fn on_disk() -> Wire {
@@ -443,6 +445,8 @@ fn waitaof_follows_grants_only() {
     // the node executes the third acquire before that question
     wire.receive(DONE);
     assert_eq!((wire.sent(), wire.events()), (String::new(), vec![]));
+    wire.receive(":1\r\n");
+    assert_eq!(wire.events(), [], "only the answer to WAITAOF counts");
     wire.receive("*2\r\n:1\r\n:1\r\n");
     let granted = wire.events();
     let both = matches!(granted[..], [Event::Acquired(_), Event::Acquired(_)]);
@@ -451,7 +455,7 @@ fn waitaof_follows_grants_only() {
     wire.sent();
     wire.receive(DONE);
     assert_eq!(wire.sent(), WAITAOF);
-    wire.receive("*2\r\n:1\r\n:0\r\n");
+    wire.receive(":1\r\n*2\r\n:1\r\n:0\r\n");
     assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
     assert!(wire.sent().contains(script::RELEASE.sha));
 }
@@ -507,6 +511,7 @@ fn on_disk_means_the_node_itself_too() {
         wire.sent();
         wire.receive(DONE);
         wire.sent();
+        wire.receive(":0\r\n");
         wire.receive(count);
         let events = wire.events();
         assert_eq!(matches!(events[0], Event::Acquired(_)), granted, "{count}");

@@ -22,6 +22,12 @@ on_each_make!(
     a_lock_on_too_few_replicas_is_released,
 );
 
+mod on_disk {
+    use super::busy_tasks_get_their_locks_on_disk;
+
+    quorlock_tests::on_each_make!(newer than Redis 7: busy_tasks_get_their_locks_on_disk);
+}
+
 /// One replica must confirm, within a time that is long enough for a running replica.
 const ONE: Replication = Replication {
     timeout: Duration::from_millis(100),
@@ -265,4 +271,41 @@ fn a_grant_can_require_the_disk(plain: &Options) {
         let error = error.await.expect_err("no replica has confirmed");
         assert!(!problem(&error).is_permanent(), "{error}");
     });
+}
+
+/// A replica that reads a write together with the request of `WAITAOF` answers before the write is on its disk. Its next report
+/// comes up to a second later.
+fn busy_tasks_get_their_locks_on_disk(plain: &Options) {
+    let _turn = turn::take();
+    let options = plain.clone().with_line("appendonly yes");
+    let pair = Pair::start(&options.with_line("appendfsync always"));
+    let timeout = Duration::from_millis(400);
+    let client = client_of(
+        &pair.primary,
+        Some(Replication {
+            timeout,
+            ..ONE_ON_DISK
+        }),
+    );
+    let task = |number: u64| {
+        let request = client
+            .lock(format!("{KEY}{number}"))
+            .ttl(MAX_TTL.as_duration());
+        smol::spawn(async move {
+            let mut refused = 0;
+            for _ in 0..50 {
+                smol::Timer::after(Duration::from_micros(300 * number)).await;
+                match request.clone().try_acquire().await {
+                    Ok(guard) => drop(guard.release().await),
+                    Err(_) => refused += 1,
+                }
+            }
+            refused
+        })
+    };
+    smol::block_on(async { acquire(&client, PATIENCE).await.unwrap().release().await });
+    let tasks: Vec<_> = (0..10).map(task).collect();
+    let refused: u32 = tasks.into_iter().map(smol::block_on).sum();
+    // if the machine pauses once, a try of each task may fail
+    assert!(refused <= 10, "{refused} of 500");
 }
