@@ -361,6 +361,8 @@ impl Acquisition {
             // a quorum is impossible, and asking the other nodes would only leave keys there
             round.failed = round.failed.union(round.asked);
             round.asked = NodeSet::EMPTY;
+        } else if round.asked.len() < group.needed {
+            cx.early_rounds += 1;
         }
         let asked = round.asked;
         self.attempt += 1;

@@ -49,6 +49,8 @@ pub(crate) struct Context {
     pub(crate) busy: NodeSet,
     /// Locks whose next round waits for room, in the order in which they began to wait for it.
     pub(crate) waiting_rounds: Backlog,
+    /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
+    pub(crate) early_rounds: usize,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
     /// How long the last decided round took.
@@ -86,6 +88,7 @@ impl Context {
             renewals: Renewals::default(),
             busy: NodeSet::EMPTY,
             waiting_rounds: Backlog::default(),
+            early_rounds: 0,
             commands: VecDeque::new(),
             events: VecDeque::new(),
             round_took: Duration::ZERO,
@@ -174,14 +177,20 @@ impl Context {
     }
 
     /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has room, because
-    /// its rounds end at once.
+    /// its rounds end at once, or wait for nodes that are connecting. Only a batch of rounds may wait for these nodes, because a new
+    /// connection gets all their commands at the same time.
     pub(crate) fn room(&self) -> impl Fn(Group) -> bool + use<> {
         let (granting, busy) = (self.nodes.granting, self.busy);
         let may_send = self.commands.len() < self.batch();
+        let counted = if self.early_rounds < self.batch() {
+            granting
+        } else {
+            granting.union(self.nodes.awaited)
+        };
         move |group| {
             may_send
                 && (group.suffices_with(granting.difference(busy))
-                    || !group.suffices_with(granting))
+                    || !group.suffices_with(counted))
         }
     }
 

@@ -85,6 +85,10 @@ impl Locks {
             self.holding(id, |lease, cx| lease.on_voter_back(cx, node));
             self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
         }
+        if self.cx.nodes.awaited.is_empty() {
+            self.cx.early_rounds = 0;
+        }
+        self.start_waiting_rounds();
     }
 
     /// A node has sent a message on a channel, because the lock of this channel is free there, or has a shorter lease. Pass on the

@@ -892,3 +892,26 @@ fn events_of_nodes_are_dropped_if_they_are_not_polled() {
     assert!(news.iter().all(|event| matches!(event, Event::Node(_))));
     assert_eq!(news.len(), 1_032);
 }
+
+#[test]
+fn tries_from_before_the_first_connection_stand_in_line() {
+    let mut config = config(1);
+    config.limits.in_flight = 4;
+    let mut wire = Wire::new(config);
+    let keys = ["first", "second", "third"];
+    for key in keys {
+        acquire(&mut wire, key);
+    }
+    wire.connect();
+    wire.sent();
+    wire.receive(HELLO);
+    wire.sent();
+    wire.receive(&info(RUN));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+    let has_failed = |event: &Event| matches!(event, Event::AcquireFailed(_));
+    assert_eq!(wire.events().into_iter().find(has_failed), None);
+    for key in keys {
+        assert!(wire.sent().contains(key), "{key}");
+        wire.receive(GRANTED);
+    }
+}
