@@ -893,6 +893,26 @@ fn events_of_nodes_are_dropped_if_they_are_not_polled() {
     assert_eq!(news.len(), 1_032);
 }
 
+/// Releases are always sent, so they can fill a node during a round.
+#[test]
+fn a_try_that_needs_a_higher_token_waits_for_a_busy_node() {
+    let mut wire = connected(4);
+    let lock = acquire(&mut wire, "first");
+    wire.receive(GRANTED);
+    acquire(&mut wire, "second");
+    assert!(wire.sent().contains("second"));
+    wire.client.release(wire.now, lock).unwrap();
+    wire.client
+        .unlock(wire.now, "third", quorlock_core::Owner::DONE)
+        .unwrap();
+    wire.events();
+    wire.sent();
+    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    assert_eq!(wire.events(), []);
+    wire.receive(":1\r\n:1\r\n");
+    assert!(wire.sent().contains("second"));
+}
+
 #[test]
 fn tries_from_before_the_first_connection_stand_in_line() {
     let mut config = config(1);
