@@ -60,7 +60,7 @@ const FAIR_ROUNDS: u32 = 16;
 pub(crate) struct Acquisition {
     pub(super) id: Id,
     pub(crate) request: AcquireRequest,
-    requested: Instant,
+    pub(crate) requested: Instant,
     /// Its rank among the locks that wait for a latch: when it last lost a round, or else when it was requested.
     pub(crate) waits_since: Instant,
     /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
@@ -242,6 +242,16 @@ impl Acquisition {
             history.last_round.take_if(|it| it.refused.is_empty());
         }
         self.pause_until(Instant::NEVER);
+    }
+
+    /// Returns true if the lock waits for a latch. Then it needs no messages, because it asks the nodes when it gets the latch.
+    pub(crate) fn stop_listening_if_asleep(&mut self) -> bool {
+        let is_asleep = matches!(self.state, State::BackingOff(plan) if plan.is_asleep());
+        if is_asleep {
+            let nodes = core::mem::take(&mut self.pushed_by);
+            self.expect_no_release(nodes);
+        }
+        is_asleep
     }
 
     /// Starts a round, or asks for the latches that it needs.

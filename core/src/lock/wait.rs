@@ -157,7 +157,7 @@ impl Acquisition {
     }
 
     /// See [`FormerOwner::forget`](super::deleted_key::FormerOwner::forget).
-    fn expect_no_release(&mut self, nodes: NodeSet) {
+    pub(super) fn expect_no_release(&mut self, nodes: NodeSet) {
         if let Some(history) = &mut self.history {
             history.former_owner.forget(nodes);
         }

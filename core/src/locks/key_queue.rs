@@ -8,8 +8,7 @@
 //! queue and wait for the other. Locks with exactly the same keys have a queue of their own, whose front needs
 //! [latches](super::latches).
 
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -44,8 +43,8 @@ pub(super) struct KeyQueue {
     pub(super) is_subscribed: bool,
     /// Nodes that send these messages.
     pub(super) pushed_by: NodeSet,
-    /// Locks of several keys that get the messages about this key as well.
-    pub(super) subscribers: Vec<Id>,
+    /// Locks of several keys that get the messages about this key as well, in the order of their requests.
+    pub(super) subscribers: BTreeSet<(Instant, Id)>,
 }
 
 /// The queues of all keys.
@@ -173,7 +172,7 @@ impl KeyQueues {
                 contention: Contention::NONE,
                 is_subscribed: false,
                 pushed_by: NodeSet::EMPTY,
-                subscribers: Vec::new(),
+                subscribers: BTreeSet::new(),
             })
         })
     }
@@ -290,7 +289,7 @@ mod tests {
         assert_eq!(at_front, Some(false));
         let has_subscriber = is_empty(&|queue| {
             queue.front = None;
-            queue.subscribers.push(lock);
+            queue.subscribers.insert((Instant::ORIGIN, lock));
         });
         assert_eq!(has_subscriber, Some(false));
         assert_eq!(is_empty(&|queue| queue.subscribers.clear()), Some(true));

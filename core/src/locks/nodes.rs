@@ -104,6 +104,11 @@ impl Locks {
             self.cx.nodes.note_message(node);
             for lock in self.queues.listeners(queue) {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
+                // otherwise each release of a busy key would visit all its sleepers
+                let stop = Acquisition::stop_listening_if_asleep;
+                if self.table.acquiring(lock, stop) == Some(true) {
+                    self.queues.unsubscribe(&mut self.table, &self.cx, lock);
+                }
             }
         }
     }

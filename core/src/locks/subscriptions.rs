@@ -41,7 +41,7 @@ impl KeyQueues {
             let queue = self.find_or_add(locks, keys.first());
             return self.subscribe_queue(locks, cx, queue);
         }
-        let mut subscriptions = lock.subscriptions.clone();
+        let (mut subscriptions, requested) = (lock.subscriptions.clone(), lock.requested);
         let mut is_new = false;
         for key in keys.iter() {
             let id = self.find_or_add(locks, key);
@@ -49,7 +49,7 @@ impl KeyQueues {
                 continue;
             };
             if !subscriptions.contains(&id) {
-                queue.subscribers.push(lock_id);
+                queue.subscribers.insert((requested, lock_id));
                 subscriptions.push(id);
                 is_new |= !queue.pushed_by.is_empty();
             }
@@ -63,13 +63,14 @@ impl KeyQueues {
     /// A lock of several keys does not need the messages about them any more.
     pub(super) fn unsubscribe(&mut self, locks: &mut Table, cx: &Context, lock: Id) {
         let found = locks.get(lock).acquisition;
-        if found.is_none_or(|it| it.subscriptions.is_empty()) {
+        let Some(found) = found.filter(|it| !it.subscriptions.is_empty()) else {
             return;
-        }
+        };
+        let subscriber = (found.requested, lock);
         let queues = locks.acquiring(lock, |lock| core::mem::take(&mut lock.subscriptions));
         for id in queues.unwrap_or_default() {
             if let Some(queue) = self.get_mut(id) {
-                queue.subscribers.retain(|subscriber| *subscriber != lock);
+                queue.subscribers.remove(&subscriber);
             }
             self.tidy(locks, cx, id);
         }
@@ -109,9 +110,11 @@ impl KeyQueues {
 
     /// The locks that get the messages about a key: the front of its queue, and locks of several keys.
     pub(super) fn listeners(&self, id: Id) -> Vec<Id> {
-        let queue = self.get(id);
-        let listeners = queue.map(|queue| queue.front.iter().chain(&queue.subscribers).copied());
-        listeners.into_iter().flatten().collect()
+        let Some(queue) = self.get(id) else {
+            return Vec::new();
+        };
+        let subscribers = queue.subscribers.iter().map(|(_, lock)| *lock);
+        queue.front.into_iter().chain(subscribers).collect()
     }
 
     /// Notes in a lock which nodes report every release of its keys.

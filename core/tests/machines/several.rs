@@ -667,3 +667,30 @@ fn a_message_wakes_the_first_waiter_for_the_key_and_waiters_for_several_keys() {
     kinds.sort_unstable();
     assert_eq!(kinds, [false, true]);
 }
+
+/// Otherwise each release of a key would visit all its sleepers, and 16,000 of them would cost 10 ms for each grant.
+#[test]
+fn a_sleeper_gets_no_more_messages_until_it_has_lost_another_round() {
+    let (mut world, _) = waiting(1);
+    let ttl = Ttl::from_millis(60_000);
+    let request = AcquireRequest {
+        wait: Wait::Forever,
+        ..AcquireRequest::all(Keys::new(["b", "c"]).unwrap(), ttl)
+    };
+    let holder = world.set.acquire(world.now, request).unwrap();
+    grant_next(&mut world);
+    free(&mut world, 0, A);
+    assert!(!asks_by(&mut world, 1), "this client holds b");
+    world.run_to(11_000);
+    for _ in 0..2 {
+        world.command(Operation::Unsubscribe);
+    }
+    world.set.cancel(world.now, holder);
+    assert!(asks_by(&mut world, 11_100));
+    let round = world.last.clone().unwrap();
+    refuse(&mut world, &round);
+    for _ in 0..2 {
+        world.command(Operation::Subscribe);
+    }
+    world.command(Operation::Acquire);
+}
