@@ -110,7 +110,7 @@ pub(crate) enum Next {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RetryPlan {
     pub(crate) at: Instant,
-    /// Too few nodes could be reached. The round starts as soon as another node connects.
+    /// Too few nodes could be reached. The round starts as soon as a quorum votes again.
     pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
     pub(super) held_on: NodeSet,
@@ -1096,7 +1096,7 @@ impl Acquisition {
     }
 
     /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If the lock waits
-    /// because too few nodes could be reached, the next round starts at once.
+    /// because too few nodes could be reached, the next round starts as soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
@@ -1125,9 +1125,13 @@ impl Acquisition {
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
             {
-                // Without a quorum, the round sends nothing. It updates the reasons for the error, and a wrong password ends the wait.
-                if grants || cx.lacks_quorum(keys) {
+                // Other changes start no round: a node that comes and goes would keep thousands of waiters busy.
+                let problem = cx.nodes.problem(node, cx.now);
+                if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
                     plan.at = cx.now;
+                } else if !grants && let Some(round) = self.latest_round() {
+                    // the error must name this node too
+                    round.count(node, Vote::Failed);
                 }
                 Next::Stay
             }

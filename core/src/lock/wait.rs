@@ -6,7 +6,7 @@
 //! a node that was missing is connected ───────┘
 //! ```
 //!
-//! If too few nodes vote, the lock pauses for up to a second, or until a node is back. If nodes fail during the rounds, the pause
+//! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause
 //! grows from round to round.
 
 use core::time::Duration;
@@ -25,8 +25,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-/// The longest pause while too few nodes vote. It ends early when the state of a node changes. With short pauses, the empty rounds
-/// of thousands of waiters would leave the client no time to connect.
+/// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node rejects the client. With short
+/// pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,

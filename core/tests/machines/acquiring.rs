@@ -1263,3 +1263,21 @@ fn the_error_of_a_resting_waiter_names_a_node_that_has_failed_meanwhile() {
     let failed = events.find(|it| !matches!(it, Event::Node(_)));
     assert_eq!(failure(failed.unwrap()).problems.len(), 3);
 }
+
+/// A proxy without a server behind it may end each connection after the handshake, or with another error each time.
+#[test]
+fn a_node_that_comes_and_goes_does_not_wake_a_resting_waiter() {
+    let mut world = World::new(3);
+    for index in 0..3 {
+        world.down(index);
+    }
+    world.acquire(Wait::Forever);
+    for change in [World::ready, World::down, World::ready] {
+        change(&mut world, 0);
+        while world.poll_event().is_some() {}
+        assert!(world.set.poll_timeout() >= Some(at(500)));
+    }
+    world.ready(1);
+    world.set.handle_timeout(world.now);
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 1]));
+}
