@@ -121,7 +121,8 @@ impl Semaphore {
         self
     }
 
-    /// Waits for a permit.
+    /// Waits for a permit. For a time limit, use [`acquire_within`](Self::acquire_within), and not a timeout around this call.
+    /// Otherwise, under overload, each permit goes to a caller that is about to give up, and all callers may fail.
     ///
     /// # Errors
     /// See [`AcquireError`].

@@ -33,7 +33,8 @@
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
 //!   limit of your connection.
-//! - All clients of this crate share one thread, which runs until the program ends.
+//! - All clients of this crate share one thread, which runs until the program ends. `fork` does not copy it. So if the parent has
+//!   built a client, all clients of a forked child wait without end, even new ones.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline has an `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
 //!   also has `CLIENT ID`, which your user must be allowed to run. If the server reports no run id, its uptime must grow with

@@ -189,8 +189,7 @@ impl Context {
         };
         move |group| {
             may_send
-                && (group.suffices_with(granting.difference(busy))
-                    || !group.suffices_with(counted))
+                && (group.suffices_with(granting.difference(busy)) || !group.suffices_with(counted))
         }
     }
 
