@@ -1112,6 +1112,9 @@ impl Acquisition {
                     let seen = self.history.as_ref().and_then(|it| it.highest_counter);
                     round.token = cx.config.fencing.propose(seen, server_us);
                 }
+                if round.asked.len() < round.group.needed {
+                    cx.joined_at = cx.now;
+                }
                 round.ask(node);
                 self.ask(cx, node.into(), false);
                 Next::Stay

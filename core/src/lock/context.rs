@@ -51,9 +51,11 @@ pub(crate) struct Context {
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) early_rounds: usize,
+    /// When a node last joined an open round that lacked a quorum without it.
+    pub(crate) joined_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
-    /// How long the last decided round took.
+    /// How long the last decided round took, without its wait for connections.
     pub(crate) round_took: Duration,
     /// How much later than our clock the clock of a server may reach a deadline.
     deadline_margin: Duration,
@@ -89,6 +91,7 @@ impl Context {
             busy: NodeSet::EMPTY,
             waiting_rounds: Backlog::default(),
             early_rounds: 0,
+            joined_at: Instant::ORIGIN,
             commands: VecDeque::new(),
             events: VecDeque::new(),
             round_took: Duration::ZERO,
@@ -112,10 +115,10 @@ impl Context {
     pub(crate) fn learn_from(&mut self, round: &Round) {
         self.nodes
             .note_silence(self.now, round.open().intersection(round.asked));
-        self.round_took = self.now.duration_since(round.started);
+        self.round_took = self.now.duration_since(round.started.max(self.joined_at));
     }
 
-    /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a connection.
+    /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a slow node.
     pub(crate) fn round_time(&self) -> Duration {
         self.round_took.min(self.config.timing.retry.first)
     }

@@ -935,3 +935,25 @@ fn tries_from_before_the_first_connection_stand_in_line() {
         wire.receive(GRANTED);
     }
 }
+
+/// The first rounds took long only because they waited for the connection. That says nothing about the next ones.
+#[test]
+fn a_slow_connection_does_not_make_the_line_give_up() {
+    let mut config = config(1);
+    config.limits.in_flight = 4;
+    let mut wire = Wire::new(config);
+    for key in ["first", "second"] {
+        acquire(&mut wire, key);
+    }
+    // the tries end after 500 ms
+    wire.to(at(300));
+    wire.connect();
+    wire.sent();
+    wire.receive(HELLO);
+    wire.sent();
+    wire.receive(&info(RUN));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+    assert!(wire.sent().contains("first"));
+    wire.receive(GRANTED);
+    assert!(wire.sent().contains("second"));
+}
