@@ -1157,6 +1157,9 @@ impl Acquisition {
             State::Acquiring(round) if round.decision() == Decision::Lost => {
                 return self.decide(cx);
             }
+            State::BackingOff(plan) if plan.no_room => {
+                cx.waiting_rounds.regroup(self.id.index(), group);
+            }
             State::BackingOff(plan) if plan.no_quorum => {
                 if !group.voters.intersection(cx.nodes.granting).is_empty() {
                     plan.at = cx.now;

@@ -23,6 +23,14 @@ impl Backlog {
         }
     }
 
+    /// If the lock waits, it now waits for `group`, with the same rank.
+    pub(crate) fn regroup(&mut self, lock: usize, group: Group) {
+        if let Some(rank) = self.0.iter().find_map(|(_, queue)| queue.get(lock)) {
+            self.forget(lock);
+            self.wait(lock, group, rank);
+        }
+    }
+
     /// Takes the first lock of a group that has room.
     pub(crate) fn next(&mut self, has_room: impl Fn(Group) -> bool) -> Option<usize> {
         self.0.retain(|(_, queue)| queue.next().is_some());

@@ -1312,3 +1312,17 @@ fn after_a_failover_the_mark_of_a_job_goes_to_the_new_primary_at_once() {
     }
     panic!("no new map");
 }
+
+/// Before the first map, a request waits for any of the seeds. Afterwards, only the primary of its slot matters.
+#[test]
+fn a_request_in_line_does_not_wait_for_a_silent_seed_with_other_slots() {
+    let mut config = World::config(&["seed", "a"]);
+    config.limits.in_flight = 4;
+    let mut world = World::with(config, "");
+    world.acquire("bar", Wait::Try);
+    world.acquire("foo", Wait::Try);
+    world.connect("seed");
+    world.tell_slots("seed", &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    world.connect("b");
+    assert!(world.sent("b").contains("foo"));
+}
