@@ -191,6 +191,12 @@ impl Acquisition {
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
         let is_late = self.request.wait.deadline() <= cx.now;
+        if matches!(self.state, State::BackingOff(plan) if plan.no_room)
+            && self.history().repeats > 0
+        {
+            // the lock fails because the nodes are busy, and not because of its last token
+            self.history_mut().last_round = None;
+        }
         match &self.state {
             State::Acquiring(_) => self.on_round_timeout(cx, is_late),
             // a sleeper waits for another lock, so its own last round is out of date
@@ -275,8 +281,12 @@ impl Acquisition {
     fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
         let group = cx.group(&self.request.keys, cx.nodes.granting);
+        // a repeated round goes before later requests, and keeps the lead of its token
+        let history = self.history();
+        let repeated = history.last_round.filter(|_| history.repeats > 0);
+        let began = repeated.map_or(cx.now, |round| round.contest.began);
         if !cx.room()(group) {
-            cx.waiting_rounds.wait(self.id.index(), group, cx.now);
+            cx.waiting_rounds.wait(self.id.index(), group, began);
             let gives_up_at = match self.request.wait {
                 Wait::Try => ends,
                 Wait::Forever | Wait::Until(_) => self.request.wait.deadline(),
@@ -292,7 +302,7 @@ impl Acquisition {
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.silent = NodeSet::EMPTY;
         }
-        self.open_round(cx, ends, Contest::of(cx.now), None)
+        self.open_round(cx, ends, Contest::of(began), None)
     }
 
     /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
@@ -880,7 +890,7 @@ impl Acquisition {
             history.repeats += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
             if in_time && history.repeats <= MOST_REPEATS {
-                // the lock was free, so the new round follows at once, within the time of this one
+                // the lock was free, so the new round follows as soon as the nodes have room
                 history.last_round = Some(round);
                 if !cx.room()(round.group) {
                     return self.ask_nodes_until(cx, round.ends);

@@ -957,3 +957,18 @@ fn a_slow_connection_does_not_make_the_line_give_up() {
     wire.receive(GRANTED);
     assert!(wire.sent().contains("second"));
 }
+
+#[test]
+fn a_repeated_round_that_gets_no_room_blames_the_busy_node() {
+    let mut wire = connected(4);
+    acquire(&mut wire, "first");
+    wire.sent();
+    let done = quorlock_core::Owner::DONE;
+    wire.client.unlock(wire.now, "other", done).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    wire.events();
+    wire.to(at(500));
+    let failed = failure(wire.events().remove(0));
+    assert_eq!(failed.problems, [(node(0), Problem::Overloaded)]);
+}

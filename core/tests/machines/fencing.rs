@@ -629,3 +629,30 @@ fn a_user_who_may_not_ask_for_the_time_gets_no_lock() {
     world.acquire(Wait::Try);
     world.command(Operation::Acquire);
 }
+
+/// Without its lead, a distant client that is busy would be outbid in each round.
+#[test]
+fn a_repeated_round_keeps_its_lead_and_goes_first_if_it_has_to_wait_for_room() {
+    let mut config = fenced(1);
+    config.limits.in_flight = 4;
+    let mut world = World::unconnected(&config);
+    let facts = ServerInfo {
+        can_kill: true,
+        clock: Some(clock(&world, 0)),
+        ..ServerInfo::default()
+    };
+    world.ready_with(0, facts);
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    let counter = first.token.unwrap().get();
+    world.now = at(39);
+    // one command is not polled yet, and one lock stands in line
+    world.acquire_key("unsent", Wait::Try);
+    world.acquire_key("later", Wait::Try);
+    world.now = at(40);
+    world.answer(0, &first, Said::TokenTooLow(counter));
+    let commands: Vec<_> = core::iter::from_fn(|| world.poll_command()).collect();
+    let place = commands.iter().position(|it| it.keys == first.keys);
+    let second = commands[place.unwrap()].token.unwrap().get();
+    assert_eq!((second - counter, place), (80_000, Some(1)));
+}
