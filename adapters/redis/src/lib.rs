@@ -204,8 +204,8 @@ impl<C: Connection> Commands<C> {
     /// only count if the server still has the same run id afterwards. If not, the stream fails, and the
     /// client connects again.
     ///
-    /// A `wait` goes last. If Valkey 9.1 reads it together with half of a later command, it stops answering (valkey #4531).
-    fn send(&mut self, commands: &[Frame], wait: Option<&Frame>) {
+    /// The `waits` go last. If Valkey 9.1 reads one together with half of a later command, it stops answering (valkey #4531).
+    fn send(&mut self, commands: &[Frame], waits: &[Frame]) {
         let (mut pipeline, mut are_sent) = (redis::pipe(), Vec::new());
         for command in commands {
             let words = words(command);
@@ -222,24 +222,25 @@ impl<C: Connection> Commands<C> {
             are_sent.push(is_sent);
         }
         pipeline.cmd("INFO").arg("server");
-        let waits = wait.is_some();
-        if waits {
+        if !waits.is_empty() {
             self.client_id.get_or_insert_default();
         }
         let client_id = self.client_id.clone();
         if client_id.is_some() {
             pipeline.cmd("CLIENT").arg("ID");
         }
-        if let Some(wait) = wait {
+        for wait in waits {
             pipeline.add_command(Cmd::new()).arg(words(wait));
         }
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
+        let waits = waits.len();
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
-            let mut values = values.await.map_err(io::Error::other)?.into_iter();
-            let replicas = if waits { values.next_back() } else { None };
+            let mut values = values.await.map_err(io::Error::other)?;
+            let counts = values.split_off(values.len().saturating_sub(waits));
+            let mut values = values.into_iter();
             if let Some(first) = client_id {
                 check_client_id(&first, values.next_back().as_ref())?;
             }
@@ -259,12 +260,18 @@ impl<C: Connection> Commands<C> {
                     encode::error(&mut answers, error);
                 }
             }
-            if let Some(replicas) = replicas {
-                encode_value(&replicas, &mut answers);
+            for count in &counts {
+                encode_value(count, &mut answers);
             }
             Ok(answers)
         };
         self.asked = Some(answers.boxed());
+    }
+
+    /// Takes the next complete command that the client has written.
+    fn next_command(&mut self) -> io::Result<Option<Frame>> {
+        let command = self.decoder.decode_frame(&mut self.written);
+        command.map_err(io::Error::other)
     }
 
     /// Collects the answers that have arrived. Returns true if there are any.
@@ -302,18 +309,21 @@ impl<C: Connection> Stream for Commands<C> {
         }
         let bytes = bytes.get(..PIPELINE).unwrap_or(bytes);
         self.written.extend_from_slice(bytes);
-        let (mut commands, mut wait, mut taken) = (Vec::new(), None, bytes.len());
-        let mut next = || self.decoder.decode_frame(&mut self.written);
-        while let Some(command) = next().map_err(io::Error::other)? {
-            if matches!(*words(&command), [b"WAIT" | b"WAITAOF", ..]) {
+        let (mut commands, mut waits, mut taken) = (Vec::new(), Vec::new(), bytes.len());
+        while let Some(command) = self.next_command()? {
+            if !matches!(*words(&command), [b"WAIT" | b"WAITAOF", ..]) {
+                commands.push(command);
+                continue;
+            }
+            waits.push(command);
+            // no write of the program may come between a `WAIT` and its `WAITAOF`
+            if !self.written.starts_with(b"*4\r\n$7\r\nWAITAOF\r\n") {
                 // the client writes the rest again, for the next pipeline
                 taken -= self.written.split().len();
-                wait = Some(command);
                 break;
             }
-            commands.push(command);
         }
-        self.send(&commands, wait.as_ref());
+        self.send(&commands, &waits);
         // polls the new commands once, so that they are sent and can wake the task
         if self.receive(cx)? {
             cx.waker().wake_by_ref();

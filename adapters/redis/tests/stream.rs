@@ -109,6 +109,27 @@ async fn no_wait_counts_after_redis_rs_has_connected_again() {
     }
 }
 
+/// If a write of the program came between them, the replica might report only a second later that it has the lock on disk.
+#[tokio::test]
+async fn waitaof_is_in_the_pipeline_of_its_wait() {
+    let wait = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n9\r\n";
+    let waitaof = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n9\r\n";
+    let time = "*1\r\n$4\r\nTIME\r\n";
+    // the answers to `TIME`, `INFO`, `CLIENT ID`, `WAIT` and `WAITAOF`
+    let answers = [Some(1), None, Some(7), Some(2), Some(3)];
+    let answers = answers.map(|it| Ok(it.map_or(Value::Nil, Value::Int)));
+    let mut stream = stream_with(answers.into());
+    let bytes = [time, wait, waitaof, time].concat();
+    let taken = stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes.as_bytes());
+    let first_three = bytes.len() - time.len();
+    assert!(
+        matches!(taken, Poll::Ready(Ok(it)) if it == first_three),
+        "{taken:?}"
+    );
+    let replies = b":1\r\n:2\r\n:3\r\n";
+    assert!(matches!(read(&mut *stream), Poll::Ready(Ok(it)) if it == replies[..]));
+}
+
 /// redis-rs has one time limit for a whole pipeline. If it is over, the client sends the same releases again, so a pipeline that is
 /// too long for the server would never be answered in time.
 #[tokio::test]
