@@ -116,7 +116,7 @@ pub(crate) struct RetryPlan {
     pub(super) held_on: NodeSet,
     /// A node has named this waiter as the next one in its queue.
     pub(super) our_turn: bool,
-    /// The nodes are busy. The round starts when they have room, and at `at` the lock gives up.
+    /// The nodes are busy, or are connecting. The round starts when they have room, and at `at` the lock gives up.
     pub(super) no_room: bool,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! the leases of other owners may have ended ──┐
 //! enough nodes report that the lock is free ──┼──> the next round
-//! a node that was missing is connected ───────┘
+//! a quorum of nodes votes again ──────────────┘
 //! ```
 //!
 //! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause

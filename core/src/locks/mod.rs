@@ -679,7 +679,7 @@ impl Locks {
         }
     }
 
-    /// Starts the rounds that wait for busy nodes, as far as there is room for them now.
+    /// Starts the rounds that wait for busy or connecting nodes, as far as there is room for them now.
     pub(crate) fn start_waiting_rounds(&mut self) {
         while let has_room = self.cx.room()
             && let Some(place) = self.cx.waiting_rounds.next(has_room)

@@ -111,7 +111,7 @@ impl Replication {
         encode::bulk_integer(out, i64::from(timeout));
     }
 
-    /// Appends the same command for 0 replicas. Its answer shows whether this user may send it.
+    /// The words of the same command for 0 replicas. Its answer shows whether this user may send it.
     pub(crate) const fn trial(self) -> &'static [&'static [u8]] {
         if self.fsync {
             &[b"WAITAOF", b"1", b"0", b"1"]
