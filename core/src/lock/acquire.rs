@@ -892,10 +892,7 @@ impl Acquisition {
             if in_time && history.repeats <= MOST_REPEATS {
                 // the lock was free, so the new round follows as soon as the nodes have room
                 history.last_round = Some(round);
-                if !cx.room()(round.group) {
-                    return self.ask_nodes_until(cx, round.ends);
-                }
-                return self.open_round(cx, round.ends, Contest::of(round.contest.began), None);
+                return self.ask_nodes_until(cx, round.ends);
             }
         }
         let history = self.history_mut();
