@@ -91,6 +91,13 @@ impl Replication {
         })
     }
 
+    /// How long the answer of a healthy node may take because of its disks. A command may wait behind the `WAITAOF` of other
+    /// locks, and then for its own. Zero without `fsync`.
+    #[must_use]
+    pub const fn disk_delay(self) -> Duration {
+        self.timeout.saturating_mul(if self.fsync { 2 } else { 0 })
+    }
+
     /// Appends `WAIT` or `WAITAOF`, which asks how many replicas have all earlier commands.
     pub fn encode(self, out: &mut BytesMut) {
         let used = self

@@ -499,6 +499,38 @@ fn a_node_is_not_silent_while_it_may_wait_for_its_replicas() {
     }
 }
 
+/// With `appendfsync everysec`, the `WAITAOF` of another lock may block the connection for more than 2 s.
+#[test]
+fn a_release_waits_behind_the_waitaof_of_another_lock() {
+    let timeout = millis(2_500);
+    let config = replicated(1, Replication { timeout, ..FSYNC });
+    let mut wire = greeted(config, NOTHING_ON_DISK);
+    let on_both = ":1\r\n*2\r\n:1\r\n:1\r\n";
+    let granted_by_node = |wire: &mut Wire, key: &'static str| {
+        let request = AcquireRequest {
+            keys: Bytes::from(key).into(),
+            ttl: Ttl::from_millis(10_000),
+            ..World::request(Wait::Try)
+        };
+        let lock = wire.client.acquire(wire.now, request).unwrap();
+        wire.sent();
+        wire.receive(DONE);
+        wire.sent();
+        lock
+    };
+    let lock = granted_by_node(&mut wire, "one");
+    wire.receive(on_both);
+    granted_by_node(&mut wire, "other");
+    wire.client.release(wire.now, lock).unwrap();
+    wire.sent();
+    wire.to(at(2_400));
+    wire.receive(&[on_both, ":1\r\n"].concat());
+    let events = wire.events();
+    let is_verified =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::Verified);
+    assert!(events.iter().any(is_verified), "{events:?}");
+}
+
 #[test]
 fn on_disk_means_the_node_itself_too() {
     for (count, granted) in [
