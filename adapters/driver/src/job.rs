@@ -359,7 +359,11 @@ impl Job {
         if patience.is_zero() {
             return once.await;
         }
-        if let Some(tried) = self.within(patience.min(PATIENCE), once).await {
+        // A grant that waits for disks takes longer. But it must come before the mark of another host can have expired.
+        let replication = self.request.handle.state.lock().core.config().replication;
+        let disks = replication.map_or(Duration::ZERO, |it| it.disk_delay());
+        let span = PATIENCE.max(disks.min(self.done_for / 4 * 3));
+        if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
         }
         // try again briefly, to get an error that names the silent nodes

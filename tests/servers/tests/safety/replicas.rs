@@ -3,7 +3,9 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use quorlock_driver::{AcquireError, Client, Guard, Problem, Replication, RestartCheck, Ttl};
+use quorlock_driver::{
+    AcquireError, Client, Guard, JobRun, Problem, Replication, RestartCheck, Ttl,
+};
 use quorlock_resp::Value;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::history::{History, HoldId};
@@ -23,9 +25,9 @@ on_each_make!(
 );
 
 mod on_disk {
-    use super::busy_tasks_get_their_locks_on_disk;
+    use super::{a_job_waits_for_a_slow_disk, busy_tasks_get_their_locks_on_disk};
 
-    quorlock_tests::on_each_make!(newer than Redis 7: busy_tasks_get_their_locks_on_disk);
+    quorlock_tests::on_each_make!(newer than Redis 7: a_job_waits_for_a_slow_disk, busy_tasks_get_their_locks_on_disk);
 }
 
 /// One replica must confirm, within a time that is long enough for a running replica.
@@ -308,4 +310,35 @@ fn busy_tasks_get_their_locks_on_disk(plain: &Options) {
     let refused: u32 = tasks.into_iter().map(smol::block_on).sum();
     // if the machine pauses once, a try of each task may fail
     assert!(refused <= 10, "{refused} of 500");
+}
+
+/// With `appendfsync everysec`, a grant may take two seconds. Here, a link that is held makes it slow.
+fn a_job_waits_for_a_slow_disk(plain: &Options) {
+    let _turn = turn::take();
+    let options = plain.clone().with_line("appendonly yes");
+    let pair = Pair::start(&options.with_line("appendfsync always"));
+    let timeout = Duration::from_millis(2_500);
+    let client = built(
+        builder(RestartCheck::Off)
+            .max_ttl(Ttl::from_millis(10_000))
+            .replicas(Replication {
+                timeout,
+                ..ONE_ON_DISK
+            })
+            .nodes([pair.primary.url()])
+            .unwrap(),
+    );
+    smol::block_on(async { acquire(&client, PATIENCE).await.unwrap().release().await });
+    let job = client.job("job").every(Duration::from_hours(1));
+    let failed = client.metrics().failed;
+    pair.hold_link();
+    let run = smol::spawn(job.run(async { Ok::<_, ()>(()) }));
+    std::thread::sleep(Duration::from_millis(1_300));
+    pair.link.switch(Direction::ToClient, Link::Pass);
+    assert_eq!(smol::block_on(run).unwrap(), JobRun::Done(()));
+    assert_eq!(
+        client.metrics().failed,
+        failed,
+        "the first try was given up"
+    );
 }
