@@ -7,8 +7,8 @@ use std::time::Instant as Monotonic;
 
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, Instant, Keys, Owner, Problem, RequestError, StoredLock, Ttl,
-    TtlError,
+    CommandError, FencingToken, Instant, Keys, Owner, Problem, Replication, RequestError,
+    StoredLock, Ttl, TtlError,
 };
 
 use crate::client::{Client, LockStatus};
@@ -349,7 +349,7 @@ impl Job {
     /// The doubt if another host was running the job at this time: it may have succeeded right afterwards, and left the shortest
     /// mark.
     fn running_at(&self, at: Instant) -> Option<Doubt> {
-        let shortest = self.rest(Duration::MAX, Duration::MAX);
+        let shortest = self.shortest_mark();
         (!shortest.is_zero()).then(|| Doubt::new(at, shortest, Box::default()))
     }
 
@@ -359,10 +359,10 @@ impl Job {
         if patience.is_zero() {
             return once.await;
         }
-        // A grant that waits for disks takes longer. But it must come before the mark of another host can have expired.
+        // A grant that waits for disks takes longer. But it must come before the shortest mark of another host has expired.
         let replication = self.request.handle.state.lock().core.config().replication;
-        let disks = replication.map_or(Duration::ZERO, |it| it.disk_delay());
-        let span = PATIENCE.max(disks.min(self.done_for / 4 * 3));
+        let disks = replication.map_or(Duration::ZERO, Replication::disk_delay);
+        let span = PATIENCE.max(disks.min(self.shortest_mark()));
         if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
         }
@@ -385,7 +385,12 @@ impl Job {
         if self.is_scheduled {
             rest = rest.saturating_sub(waited);
         }
-        rest.max(self.done_for / 4)
+        rest.max(self.shortest_mark())
+    }
+
+    /// How long the mark lasts after a run that has taken long.
+    fn shortest_mark(&self) -> Duration {
+        self.done_for / 4
     }
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed

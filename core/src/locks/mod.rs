@@ -612,11 +612,7 @@ impl Locks {
 
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
-        let config = &self.cx.config;
-        let disks = config
-            .replication
-            .map_or(Duration::ZERO, |it| it.disk_delay());
-        let report_by = report.then(|| self.cx.now + config.timing.release_timeout.max(disks));
+        let report_by = report.then(|| self.cx.now + self.cx.config.release_timeout());
         let mut was_too_late = false;
         let ended = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => {

@@ -27,7 +27,11 @@ on_each_make!(
 mod on_disk {
     use super::{a_job_waits_for_a_slow_disk, busy_tasks_get_their_locks_on_disk};
 
-    quorlock_tests::on_each_make!(newer than Redis 7: a_job_waits_for_a_slow_disk, busy_tasks_get_their_locks_on_disk);
+    quorlock_tests::on_each_make!(
+        newer than Redis 7:
+        a_job_waits_for_a_slow_disk,
+        busy_tasks_get_their_locks_on_disk,
+    );
 }
 
 /// One replica must confirm, within a time that is long enough for a running replica.
