@@ -21,6 +21,10 @@ use crate::wire::reply::{Answer, CommandError};
 /// The time between the early renewals of two locks, so that not all of them act at once.
 const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 
+/// If more locks get the messages about a key, those that wait for a latch stop listening. Otherwise each release would visit all
+/// of them. A few stay subscribed, because a new subscription costs a round.
+const MOST_LISTENERS: usize = 64;
+
 impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
     /// [`CommandError::ConnectionLost`](crate::CommandError) for each open command of its old connection.
@@ -102,11 +106,12 @@ impl Locks {
         };
         if let Some(queue) = queue.filter(is_subscribed) {
             self.cx.nodes.note_message(node);
-            for lock in self.queues.listeners(queue) {
+            let listeners = self.queues.listeners(queue);
+            let is_crowd = listeners.len() > MOST_LISTENERS;
+            for lock in listeners {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
-                // otherwise each release of a busy key would visit all its sleepers
                 let stop = Acquisition::stop_listening_if_asleep;
-                if self.table.acquiring(lock, stop) == Some(true) {
+                if is_crowd && self.table.acquiring(lock, stop) == Some(true) {
                     self.queues.unsubscribe(&mut self.table, &self.cx, lock);
                 }
             }

@@ -668,29 +668,52 @@ fn a_message_wakes_the_first_waiter_for_the_key_and_waiters_for_several_keys() {
     assert_eq!(kinds, [false, true]);
 }
 
+/// Refuses all acquires and confirms all subscriptions, until the client rests. Returns how many commands of this kind it has sent.
+fn refuse_all(world: &mut World, counted: Operation) -> usize {
+    let commands = core::iter::from_fn(|| {
+        world.set.handle_timeout(world.now);
+        let command = next(world)?;
+        if command.operation() == Operation::Acquire {
+            refuse(world, &command);
+        } else if command.operation() == Operation::Subscribe {
+            world.answer_all(&command, &Said::Done);
+        }
+        Some(command.operation())
+    });
+    commands.take(1_000).filter(|it| *it == counted).count()
+}
+
 /// Otherwise each release of a key would visit all its sleepers, and 16,000 of them would cost 10 ms for each grant.
 #[test]
-fn a_sleeper_gets_no_more_messages_until_it_has_lost_another_round() {
-    let (mut world, _) = waiting(1);
-    let ttl = Ttl::from_millis(60_000);
-    let request = AcquireRequest {
-        wait: Wait::Forever,
-        ..AcquireRequest::all(Keys::new(["b", "c"]).unwrap(), ttl)
-    };
-    let holder = world.set.acquire(world.now, request).unwrap();
-    grant_next(&mut world);
-    free(&mut world, 0, A);
-    assert!(!asks_by(&mut world, 1), "this client holds b");
-    world.run_to(11_000);
-    for _ in 0..2 {
-        world.command(Operation::Unsubscribe);
+fn a_crowd_of_sleepers_gets_no_more_messages_until_they_have_lost_another_round() {
+    for (sleepers, keys_given_up) in [(64, 0), (65, 66)] {
+        let mut world = listening_world(1, 1_024);
+        let wait_for = |world: &mut World, other: String| {
+            let keys = Keys::new(["a".to_owned(), other]).unwrap();
+            let request = AcquireRequest {
+                wait: Wait::Forever,
+                ..AcquireRequest::all(keys, Ttl::from_millis(60_000))
+            };
+            world.set.acquire(world.now, request).unwrap()
+        };
+        for number in 0..sleepers {
+            wait_for(&mut world, format!("own {number}"));
+            assert_eq!(refuse_all(&mut world, Operation::Acquire), 2);
+        }
+        let holder = wait_for(&mut world, "held".to_owned());
+        grant_next(&mut world);
+        free(&mut world, 0, A);
+        world.run_to(11_000);
+        assert_eq!(
+            refuse_all(&mut world, Operation::Unsubscribe),
+            keys_given_up
+        );
+        world.set.cancel(world.now, holder);
+        let mut subscribed = 0;
+        for millis in 11_000..11_200 {
+            world.now = at(millis);
+            subscribed += refuse_all(&mut world, Operation::Subscribe);
+        }
+        assert_eq!(subscribed, keys_given_up);
     }
-    world.set.cancel(world.now, holder);
-    assert!(asks_by(&mut world, 11_100));
-    let round = world.last.clone().unwrap();
-    refuse(&mut world, &round);
-    for _ in 0..2 {
-        world.command(Operation::Subscribe);
-    }
-    world.command(Operation::Acquire);
 }
