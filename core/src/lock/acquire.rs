@@ -286,7 +286,9 @@ impl Acquisition {
         let repeated = history.last_round.filter(|_| history.repeats > 0);
         let began = repeated.map_or(cx.now, |round| round.contest.began);
         if !cx.room()(group) {
-            cx.waiting_rounds.wait(self.id.index(), group, began);
+            // the first round may have stood in line too, so later requests may have come before it began
+            let rank = repeated.map_or(cx.now, |_| self.received);
+            cx.waiting_rounds.wait(self.id.index(), group, rank);
             let gives_up_at = match self.request.wait {
                 Wait::Try => ends,
                 Wait::Forever | Wait::Until(_) => self.request.wait.deadline(),

@@ -972,3 +972,24 @@ fn a_repeated_round_that_gets_no_room_blames_the_busy_node() {
     let failed = failure(wire.events().remove(0));
     assert_eq!(failed.problems, [(node(0), Problem::Overloaded)]);
 }
+
+/// The round has begun after the later requests came, because it has stood in line itself.
+#[test]
+fn a_repeated_round_goes_before_those_that_stood_in_line_behind_it() {
+    let mut wire = connected(4);
+    for (millis, key) in [(0, "first"), (1, "second"), (2, "third"), (3, "fourth")] {
+        wire.to(at(millis));
+        acquire(&mut wire, key);
+    }
+    assert!(wire.sent().contains("first"));
+    wire.to(at(10));
+    wire.receive(GRANTED);
+    assert!(wire.sent().contains("second"));
+    let done = quorlock_core::Owner::DONE;
+    wire.client.unlock(wire.now, "other", done).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    wire.receive(":1\r\n");
+    let sent = wire.sent();
+    assert!(sent.contains("second"), "{sent}");
+}
