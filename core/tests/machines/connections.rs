@@ -993,3 +993,28 @@ fn a_repeated_round_goes_before_those_that_stood_in_line_behind_it() {
     let sent = wire.sent();
     assert!(sent.contains("second"), "{sent}");
 }
+
+#[test]
+fn a_lock_behind_a_repeated_round_blames_the_busy_node() {
+    let mut wire = connected(4);
+    for wait in [Wait::Forever, Wait::Until(at(100))] {
+        let request = AcquireRequest {
+            wait,
+            ..AcquireRequest::new("key", Ttl::from_millis(10_000))
+        };
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    wire.sent();
+    let done = quorlock_core::Owner::DONE;
+    wire.client.unlock(wire.now, "other", done).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    wire.events();
+    wire.to(at(100));
+    let failed = failure(wire.events().remove(0));
+    assert_eq!(
+        failed.problems,
+        [(node(0), Problem::Overloaded)],
+        "{failed:?}"
+    );
+}
