@@ -612,7 +612,12 @@ impl Locks {
 
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
-        let report_by = report.then(|| self.cx.now + self.cx.config.release_timeout());
+        let timeout = match done_until {
+            // A mark has its own, longer limit. An answer after the end of the mark must not count as success.
+            Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
+            Some(_) | None => self.cx.config.release_timeout(),
+        };
+        let report_by = report.then(|| self.cx.now + timeout);
         let mut was_too_late = false;
         let ended = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => {

@@ -681,3 +681,27 @@ fn assert_unverified(world: &mut World, unknown: &[usize]) {
             .is_empty()
     );
 }
+
+/// A waiting host may get the lock without seeing a mark, and run the job again.
+#[test]
+fn the_end_of_a_job_does_not_wait_for_disks_beyond_its_mark() {
+    let timeout = millis(2_500);
+    let config = replicated(1, Replication { timeout, ..FSYNC });
+    let mut wire = greeted(config, NOTHING_ON_DISK);
+    let request = AcquireRequest {
+        ttl: Ttl::from_millis(10_000),
+        ..World::request(Wait::Try)
+    };
+    let lock = wire.client.acquire(wire.now, request).unwrap();
+    wire.sent();
+    wire.receive(DONE);
+    wire.sent();
+    wire.receive(":1\r\n*2\r\n:1\r\n:1\r\n");
+    wire.client.finish(wire.now, lock, millis(2_500)).unwrap();
+    wire.sent();
+    wire.to(at(2_600));
+    let events = wire.events();
+    let is_unverified =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict != Verdict::Verified);
+    assert!(events.iter().any(is_unverified), "{events:?}");
+}
