@@ -69,6 +69,9 @@ use tokio::runtime::Handle;
 /// renewals.
 const PIPELINE: usize = 256 * 1024;
 
+/// The most bytes of commands before a `WAIT` with its `WAITAOF`. A server reads at least 16 KB at a time, so it gets both at once.
+const BEFORE_WAITS: usize = 8 * 1024;
+
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Connection for C {}
@@ -310,14 +313,23 @@ impl<C: Connection> Stream for Commands<C> {
         let bytes = bytes.get(..PIPELINE).unwrap_or(bytes);
         self.written.extend_from_slice(bytes);
         let (mut commands, mut waits, mut taken) = (Vec::new(), Vec::new(), bytes.len());
-        while let Some(command) = self.next_command()? {
+        while let start = bytes.len().saturating_sub(self.written.len())
+            && let Some(command) = self.next_command()?
+        {
             if !matches!(*words(&command), [b"WAIT" | b"WAITAOF", ..]) {
                 commands.push(command);
                 continue;
             }
-            waits.push(command);
             // no write of the program may come between a `WAIT` and its `WAITAOF`
-            if !self.written.starts_with(b"*4\r\n$7\r\nWAITAOF\r\n") {
+            let is_pair = self.written.starts_with(b"*4\r\n$7\r\nWAITAOF\r\n");
+            if is_pair && start > BEFORE_WAITS {
+                // both go into the next pipeline
+                self.written.clear();
+                taken = start;
+                break;
+            }
+            waits.push(command);
+            if !is_pair {
                 // the client writes the rest again, for the next pipeline
                 taken -= self.written.split().len();
                 break;
