@@ -359,7 +359,7 @@ impl Job {
         if patience.is_zero() {
             return once.await;
         }
-        // A grant that waits for disks takes longer. But it must come before the shortest mark of another host has expired.
+        // A grant that waits for disks gets more time, but only as long as the shortest mark of another host lasts.
         let replication = self.request.handle.state.lock().core.config().replication;
         let disks = replication.map_or(Duration::ZERO, Replication::disk_delay);
         let span = PATIENCE.max(disks.min(self.shortest_mark()));

@@ -51,7 +51,7 @@ pub(crate) struct Context {
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) early_rounds: usize,
-    /// When a node last joined an open round that lacked a quorum without it.
+    /// When a node last joined an open round that had asked too few nodes for a quorum.
     pub(crate) joined_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,

@@ -21,8 +21,8 @@ use crate::wire::reply::{Answer, CommandError};
 /// The time between the early renewals of two locks, so that not all of them act at once.
 const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 
-/// If more locks get the messages about a key, those that wait for a latch stop listening. Otherwise each release would visit all
-/// of them. A few stay subscribed, because a new subscription costs a round.
+/// If a key has more listeners than this, those that wait for a latch stop listening. Otherwise each release would visit all of
+/// them. Up to this number, all stay subscribed, because a new subscription costs a round.
 const MOST_LISTENERS: usize = 64;
 
 impl Locks {
