@@ -283,7 +283,7 @@ impl Acquisition {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         // a repeated round goes before later requests, and keeps the lead of its token
         let history = self.history();
-        let repeated = history.last_round.filter(|_| history.repeats > 0);
+        let repeated = history.last_round.as_ref().filter(|_| history.repeats > 0);
         let began = repeated.map_or(cx.now, |round| round.contest.began);
         if !cx.room()(group) {
             // the first round may have stood in line too, so later requests may have come before it began
