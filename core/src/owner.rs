@@ -102,11 +102,18 @@ impl Owner {
     #[must_use]
     pub fn text(self) -> [u8; Self::LEN] {
         let mut text = [b'-'; Self::LEN];
-        let (client, rest) = text.split_at_mut(32);
-        hex(client, &self.client.0);
-        if let Some((_dash, counter)) = rest.split_first_mut() {
-            hex(counter, &self.counter.to_be_bytes());
-        }
+        let mut write = |at: usize, bytes: &[u8]| {
+            for (index, word) in bytes.as_chunks().0.iter().enumerate() {
+                let digits = text
+                    .get_mut(at + 8 * index..)
+                    .and_then(<[u8]>::first_chunk_mut);
+                if let Some(digits) = digits {
+                    *digits = hex(*word);
+                }
+            }
+        };
+        write(0, &self.client.0);
+        write(33, &self.counter.to_be_bytes());
         text
     }
 }
@@ -118,21 +125,16 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Writes two hexadecimal digits for each byte, eight digits at a time.
-pub(crate) fn hex(out: &mut [u8], bytes: &[u8]) {
-    let (words, _) = bytes.as_chunks();
-    let (out, _) = out.as_chunks_mut();
-    for (digits, word) in out.iter_mut().zip(words) {
-        let four = u64::from(u32::from_be_bytes(*word));
-        // one digit in each byte of the word
-        let pairs = (four << 16 | four) & 0x0000_ffff_0000_ffff;
-        let bytes = (pairs << 8 | pairs) & 0x00ff_00ff_00ff_00ff;
-        let values = (bytes << 4 | bytes) & 0x0f0f_0f0f_0f0f_0f0f;
-        let letters = (values + 0x0606_0606_0606_0606) >> 4 & 0x0101_0101_0101_0101;
-        let from_0_to_a = u64::from(b'a' - 10 - b'0');
-        let text = values + 0x3030_3030_3030_3030 + letters * from_0_to_a;
-        *digits = text.to_be_bytes();
-    }
+/// The eight hexadecimal digits of four bytes.
+pub(crate) fn hex(word: [u8; 4]) -> [u8; 8] {
+    let four = u64::from(u32::from_be_bytes(word));
+    // one digit in each byte of the word
+    let pairs = (four << 16 | four) & 0x0000_ffff_0000_ffff;
+    let bytes = (pairs << 8 | pairs) & 0x00ff_00ff_00ff_00ff;
+    let values = (bytes << 4 | bytes) & 0x0f0f_0f0f_0f0f_0f0f;
+    let letters = (values + 0x0606_0606_0606_0606) >> 4 & 0x0101_0101_0101_0101;
+    let from_0_to_a = u64::from(b'a' - 10 - b'0');
+    (values + 0x3030_3030_3030_3030 + letters * from_0_to_a).to_be_bytes()
 }
 
 #[cfg(test)]

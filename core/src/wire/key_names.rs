@@ -30,10 +30,8 @@ pub(crate) const PADDING: &[u8] = b"*4\r\n$4\r\nZADD\r\n$15\r\nquorlock:tokens\r
 /// The name of the counter for `key`: four hexadecimal digits. Several keys share a counter.
 #[must_use]
 pub fn counter(key: &[u8]) -> [u8; 4] {
-    let mut digits = [0; 8];
-    hex(&mut digits, &u32::from(crc16(0, key)).to_be_bytes());
-    let [_, _, _, _, counter @ ..] = digits;
-    counter
+    let [_, _, _, _, digits @ ..] = hex(u32::from(crc16(0, key)).to_be_bytes());
+    digits
 }
 
 /// Appends the name of the set with the counter of `key`, as a bulk string.
