@@ -958,15 +958,20 @@ fn a_slow_connection_does_not_make_the_line_give_up() {
     assert!(wire.sent().contains("second"));
 }
 
+/// A release fills the node, and then the node answers the open acquire: its token is too low.
+fn refuse_token_while_busy(wire: &mut Wire) {
+    let done = quorlock_core::Owner::DONE;
+    wire.client.unlock(wire.now, "other", done).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+}
+
 #[test]
 fn a_repeated_round_that_gets_no_room_blames_the_busy_node() {
     let mut wire = connected(4);
     acquire(&mut wire, "first");
     wire.sent();
-    let done = quorlock_core::Owner::DONE;
-    wire.client.unlock(wire.now, "other", done).unwrap();
-    wire.sent();
-    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    refuse_token_while_busy(&mut wire);
     wire.events();
     wire.to(at(500));
     let failed = failure(wire.events().remove(0));
@@ -985,10 +990,7 @@ fn a_repeated_round_goes_before_those_that_stood_in_line_behind_it() {
     wire.to(at(10));
     wire.receive(GRANTED);
     assert!(wire.sent().contains("second"));
-    let done = quorlock_core::Owner::DONE;
-    wire.client.unlock(wire.now, "other", done).unwrap();
-    wire.sent();
-    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    refuse_token_while_busy(&mut wire);
     wire.receive(":1\r\n");
     let sent = wire.sent();
     assert!(sent.contains("second"), "{sent}");
@@ -1005,10 +1007,7 @@ fn a_lock_behind_a_repeated_round_blames_the_busy_node() {
         wire.client.acquire(wire.now, request).unwrap();
     }
     wire.sent();
-    let done = quorlock_core::Owner::DONE;
-    wire.client.unlock(wire.now, "other", done).unwrap();
-    wire.sent();
-    wire.receive("*3\r\n:-4\r\n:7\r\n:1700000000000000\r\n");
+    refuse_token_while_busy(&mut wire);
     wire.events();
     wire.to(at(100));
     let failed = failure(wire.events().remove(0));

@@ -423,6 +423,29 @@ fn on_disk() -> Wire {
     greeted(replicated(1, FSYNC), NOTHING_ON_DISK)
 }
 
+/// As [`on_disk`], with the timeout for `appendfsync everysec`.
+fn on_slow_disk() -> Wire {
+    let timeout = millis(2_500);
+    greeted(
+        replicated(1, Replication { timeout, ..FSYNC }),
+        NOTHING_ON_DISK,
+    )
+}
+
+/// The node grants a lock, and the client asks for the disks.
+fn granted_by_node(wire: &mut Wire, key: &'static str) -> quorlock_core::LockId {
+    let request = AcquireRequest {
+        keys: Bytes::from(key).into(),
+        ttl: Ttl::from_millis(10_000),
+        ..World::request(Wait::Try)
+    };
+    let lock = wire.client.acquire(wire.now, request).unwrap();
+    wire.sent();
+    wire.receive(DONE);
+    wire.sent();
+    lock
+}
+
 #[test]
 fn waitaof_follows_grants_only() {
     let mut wire = on_disk();
@@ -486,9 +509,7 @@ fn a_disk_that_does_not_answer_stalls_its_node() {
 /// With `appendfsync everysec`, a healthy node takes a little more than a second.
 #[test]
 fn a_node_is_not_silent_while_it_may_wait_for_its_replicas() {
-    let timeout = millis(2_500);
-    let config = replicated(1, Replication { timeout, ..FSYNC });
-    let mut wire = greeted(config, NOTHING_ON_DISK);
+    let mut wire = on_slow_disk();
     attempt(&mut wire);
     wire.sent();
     wire.receive(DONE);
@@ -502,22 +523,8 @@ fn a_node_is_not_silent_while_it_may_wait_for_its_replicas() {
 /// With `appendfsync everysec`, the `WAITAOF` of another lock may block the connection for more than 2 s.
 #[test]
 fn a_release_waits_behind_the_waitaof_of_another_lock() {
-    let timeout = millis(2_500);
-    let config = replicated(1, Replication { timeout, ..FSYNC });
-    let mut wire = greeted(config, NOTHING_ON_DISK);
+    let mut wire = on_slow_disk();
     let on_both = ":1\r\n*2\r\n:1\r\n:1\r\n";
-    let granted_by_node = |wire: &mut Wire, key: &'static str| {
-        let request = AcquireRequest {
-            keys: Bytes::from(key).into(),
-            ttl: Ttl::from_millis(10_000),
-            ..World::request(Wait::Try)
-        };
-        let lock = wire.client.acquire(wire.now, request).unwrap();
-        wire.sent();
-        wire.receive(DONE);
-        wire.sent();
-        lock
-    };
     let lock = granted_by_node(&mut wire, "one");
     wire.receive(on_both);
     granted_by_node(&mut wire, "other");
@@ -685,17 +692,8 @@ fn assert_unverified(world: &mut World, unknown: &[usize]) {
 /// A waiting host may get the lock without seeing a mark, and run the job again.
 #[test]
 fn the_end_of_a_job_does_not_wait_for_disks_beyond_its_mark() {
-    let timeout = millis(2_500);
-    let config = replicated(1, Replication { timeout, ..FSYNC });
-    let mut wire = greeted(config, NOTHING_ON_DISK);
-    let request = AcquireRequest {
-        ttl: Ttl::from_millis(10_000),
-        ..World::request(Wait::Try)
-    };
-    let lock = wire.client.acquire(wire.now, request).unwrap();
-    wire.sent();
-    wire.receive(DONE);
-    wire.sent();
+    let mut wire = on_slow_disk();
+    let lock = granted_by_node(&mut wire, "job");
     wire.receive(":1\r\n*2\r\n:1\r\n:1\r\n");
     wire.client.finish(wire.now, lock, millis(2_500)).unwrap();
     wire.sent();
