@@ -633,3 +633,23 @@ fn a_missing_right_outlasts_a_clock_jump() {
         "after the timer: {problem:?}"
     );
 }
+
+/// The refusal and the repeated round have the same time, but that round has not asked the node.
+#[test]
+fn an_error_names_the_quarantine_that_began_with_a_refused_token() {
+    let mut config = crate::support::config(1);
+    (config.restart_check, config.fencing) = (RestartCheck::Uptime, quorlock_core::Fencing::On);
+    config.max_ttl = Ttl::from_millis(30_000);
+    let mut world = World::unconnected(&config);
+    let facts = ahead(&world, 0);
+    world.ready_with(0, facts);
+    world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.now = at(10);
+    let jumped = clock(&world, 3_000_000);
+    world.set.handle_clock(world.now, node(0), jumped);
+    world.answer(0, &command, Said::TokenTooLow(command.token.unwrap().get()));
+    let problems = failure(world.event()).problems;
+    let is_named = matches!(problems[..], [(_, Problem::Quarantined(_))]);
+    assert!(is_named, "{problems:?}");
+}
