@@ -191,9 +191,7 @@ impl Acquisition {
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
         let is_late = self.request.wait.deadline() <= cx.now;
-        if matches!(self.state, State::BackingOff(plan) if plan.no_room)
-            && self.history().repeats > 0
-        {
+        if self.repeat_waits_for_room() {
             // the lock fails because the nodes are busy, and not because of its last token
             self.history_mut().last_round = None;
         }
@@ -235,6 +233,11 @@ impl Acquisition {
     pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
         let latest = self.requested + until.duration_since(now) * 4;
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
+    }
+
+    /// Whether the lock must repeat its last round, and waits until the nodes have room for that.
+    pub(super) fn repeat_waits_for_room(&self) -> bool {
+        matches!(self.state, State::BackingOff(plan) if plan.no_room) && self.history().repeats > 0
     }
 
     /// Lets the timer start the next round.

@@ -113,7 +113,7 @@ impl Acquisition {
         let round = match &self.state {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
             // a repeated round waits for room, so its last token is not the obstacle
-            State::BackingOff(plan) if plan.no_room && self.history().repeats > 0 => None,
+            State::BackingOff(_) if self.repeat_waits_for_room() => None,
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
         if let Some(round) = round {
