@@ -601,12 +601,7 @@ fn only_a_lasting_connection_resets_the_pauses() {
             let next = wire.client.poll_timeout().unwrap();
             wire.to(next);
         }
-        wire.connect();
-        wire.sent();
-        wire.receive(HELLO);
-        wire.sent();
-        wire.receive(&info(RUN));
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+        shake_hands(&mut wire);
         wire.to(wire.now + lasted);
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.break_off("reset");
@@ -922,12 +917,7 @@ fn tries_from_before_the_first_connection_stand_in_line() {
     for key in keys {
         acquire(&mut wire, key);
     }
-    wire.connect();
-    wire.sent();
-    wire.receive(HELLO);
-    wire.sent();
-    wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+    shake_hands(&mut wire);
     let has_failed = |event: &Event| matches!(event, Event::AcquireFailed(_));
     assert_eq!(wire.events().into_iter().find(has_failed), None);
     for key in keys {
@@ -947,15 +937,20 @@ fn a_slow_connection_does_not_make_the_line_give_up() {
     }
     // the tries end after 500 ms
     wire.to(at(300));
+    shake_hands(&mut wire);
+    assert!(wire.sent().contains("first"));
+    wire.receive(GRANTED);
+    assert!(wire.sent().contains("second"));
+}
+
+/// Connects to the node, and answers the whole handshake.
+fn shake_hands(wire: &mut Wire) {
     wire.connect();
     wire.sent();
     wire.receive(HELLO);
     wire.sent();
     wire.receive(&info(RUN));
     wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
-    assert!(wire.sent().contains("first"));
-    wire.receive(GRANTED);
-    assert!(wire.sent().contains("second"));
 }
 
 /// A release fills the node, and then the node answers the open acquire: its token is too low.

@@ -69,6 +69,12 @@ impl Pair {
         }
     }
 
+    /// Both servers write each command to disk at once. Otherwise that takes a second, which is longer than a round.
+    fn on_disk(plain: &Options) -> Self {
+        let options = plain.clone().with_line("appendonly yes");
+        Self::start(&options.with_line("appendfsync always"))
+    }
+
     /// From now on the replica receives nothing from its primary.
     fn hold_link(&self) {
         self.link.switch(Direction::ToClient, Link::Stall);
@@ -265,10 +271,7 @@ fn a_grant_can_require_the_disk(plain: &Options) {
         return;
     }
     assert!(words.contains("appendonly is disabled"), "{words}");
-    // otherwise the data is on disk after a second, which is longer than a round
-    let options = plain.clone().with_line("appendonly yes");
-    let options = options.with_line("appendfsync always");
-    let pair = Pair::start(&options);
+    let pair = Pair::on_disk(plain);
     let client = client_of(&pair.primary, Some(ONE_ON_DISK));
     smol::block_on(async {
         acquire(&client, PATIENCE).await.unwrap().release().await;
@@ -283,8 +286,7 @@ fn a_grant_can_require_the_disk(plain: &Options) {
 /// comes up to a second later.
 fn busy_tasks_get_their_locks_on_disk(plain: &Options) {
     let _turn = turn::take();
-    let options = plain.clone().with_line("appendonly yes");
-    let pair = Pair::start(&options.with_line("appendfsync always"));
+    let pair = Pair::on_disk(plain);
     let timeout = Duration::from_millis(400);
     let client = client_of(
         &pair.primary,
@@ -319,8 +321,7 @@ fn busy_tasks_get_their_locks_on_disk(plain: &Options) {
 /// With `appendfsync everysec`, a grant may take two seconds. Here, a link that is held makes it slow.
 fn a_job_waits_for_a_slow_disk(plain: &Options) {
     let _turn = turn::take();
-    let options = plain.clone().with_line("appendonly yes");
-    let pair = Pair::start(&options.with_line("appendfsync always"));
+    let pair = Pair::on_disk(plain);
     let timeout = Duration::from_millis(2_500);
     let client = built(
         builder(RestartCheck::Off)
