@@ -642,11 +642,7 @@ impl Acquisition {
             }
             // the node has the key, and gets a release at the end of the round or the lease
             Ok(AcquireReply::TooFewReplicas { got, wanted }) => {
-                let problem = Problem::TooFewReplicas { got, wanted };
-                self.history_mut()
-                    .unreplicated
-                    .note(node, cx.now, problem.clone());
-                (Vote::Failed, problem)
+                (Vote::Failed, Problem::TooFewReplicas { got, wanted })
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
@@ -656,7 +652,12 @@ impl Acquisition {
             }
             Err(CommandError::Refused(error)) => (Vote::Failed, Problem::Server(error)),
         };
-        self.history_mut().refusals.note(node, cx.now, problem);
+        let when = (cx.now, self.latest_round().map_or(0, |it| it.number()));
+        let history = self.history_mut();
+        if let Problem::TooFewReplicas { .. } = problem {
+            history.unreplicated.note(node, when, problem.clone());
+        }
+        history.refusals.note(node, when, problem);
         vote
     }
 
@@ -915,7 +916,9 @@ impl Acquisition {
         history.last_round = Some(round);
         history.outages = Refusals::NONE;
         for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
-            history.outages.note(node, cx.now, problem);
+            history
+                .outages
+                .note(node, (cx.now, round.number()), problem);
         }
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
         let can_wait_for_message = !round.refused.is_empty() && !adopts;
@@ -961,7 +964,7 @@ impl Acquisition {
     /// The nodes that have given a refusal of this kind in a round.
     fn refusers(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> NodeSet {
         let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|it| it.at >= round.started && is_kind(it));
+        let refusals = refusals.filter(|it| it.is_since(round) && is_kind(it));
         refusals.map(|it| it.node).collect()
     }
 

@@ -72,16 +72,13 @@ impl Acquisition {
 
     /// Why a node has not granted the lock in a round.
     fn problem_in(&self, cx: &Context, round: &Round, node: NodeId) -> Option<Problem> {
-        let (problem, was_asked) = (cx.nodes.problem(node, cx.now), round.asked.contains(node));
-        // A repeated round starts at the time of the refusal that has caused it. If it has left the node out, that refusal is old.
-        let is_left_out = problem.is_some() && !was_asked;
-        let is_current = |at| at > round.started || at == round.started && !is_left_out;
         let refusal = self.history().refusals.of(node);
-        if let Some(refusal) = refusal.filter(|refusal| is_current(refusal.at)) {
+        if let Some(refusal) = refusal.filter(|refusal| refusal.is_since(round)) {
             return Some(refusal.problem.clone());
         }
         // a node that has no problem and was not asked has nothing to report
-        problem.or(was_asked.then_some(Problem::Silent))
+        let silence = round.asked.contains(node).then_some(Problem::Silent);
+        cx.nodes.problem(node, cx.now).or(silence)
     }
 
     /// The nodes that have not granted the lock in a round, with their reasons.

@@ -142,6 +142,11 @@ impl Round {
         }
     }
 
+    /// Each round of a client has a higher number than all earlier ones.
+    pub(crate) const fn number(&self) -> u64 {
+        self.owner.counter()
+    }
+
     /// What a node is asked for in this round.
     pub(crate) const fn claim(&self, ttl: Ttl, queue: Option<FairQueue>) -> Claim {
         Claim {

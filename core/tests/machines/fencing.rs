@@ -225,6 +225,21 @@ fn rounds_end_even_if_every_token_is_too_low() {
     assert_eq!(failed.problems, [(node(0), Problem::TokenTooLow)]);
 }
 
+/// The repeated round starts at the time of the refusal that has caused it. That refusal is not its answer.
+#[test]
+fn an_error_names_the_silent_node_that_refused_the_token_of_an_earlier_round() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    world.answer(0, &first, Said::TokenTooLow(first.token.unwrap().get()));
+    world.command(Operation::Acquire);
+    world.now = world.set.poll_timeout().unwrap();
+    world.set.handle_timeout(world.now);
+    let failed = failure(world.event());
+    assert_eq!(failed.reason, AcquireFailure::Unreachable);
+    assert_eq!(failed.problems, [(node(0), Problem::Silent)]);
+}
+
 /// A client that is far from the nodes needs these rounds to get ahead of a near one.
 #[test]
 fn after_a_pause_a_waiter_may_repeat_a_round_at_once_again() {
