@@ -76,7 +76,7 @@ pub enum AcquireError {
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key
-        /// has no expiry, or if a node has only refused the fencing token.
+        /// has no expiry, or if too few nodes have named the end of a lease.
         free_in: Option<Duration>,
         /// The request and the answers of the nodes.
         refusal: Refusal,
@@ -268,7 +268,10 @@ impl Refusal {
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
             None if has(|it| *it == Problem::TokenTooLow) => format!("{client} client was faster"),
-            None => format!("{client} client holds it without a time limit"),
+            None if has(|it| *it == Problem::Held(None)) => {
+                format!("{client} client holds it without a time limit")
+            }
+            None => format!("{client} client holds it"),
         }
     }
 
@@ -422,8 +425,12 @@ mod tests {
 
     #[test]
     fn only_a_key_without_expiry_has_no_time_limit() {
-        for (problem, has_no_limit) in [(Problem::Held(None), true), (Problem::TokenTooLow, false)]
-        {
+        let leased = Problem::Held(Some(Duration::from_secs(1)));
+        for (problem, has_no_limit) in [
+            (Problem::Held(None), true),
+            (leased, false),
+            (Problem::TokenTooLow, false),
+        ] {
             let text = refusal_with(vec![problem]).why_contended(None);
             assert_eq!(
                 text.contains("without a time limit"),
