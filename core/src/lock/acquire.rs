@@ -235,9 +235,14 @@ impl Acquisition {
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
     }
 
+    /// Whether the lock waits until the nodes have room for its round.
+    pub(super) const fn waits_for_room(&self) -> bool {
+        matches!(self.state, State::BackingOff(plan) if plan.no_room)
+    }
+
     /// Whether the lock must repeat its last round, and waits until the nodes have room for that.
     pub(super) fn repeat_waits_for_room(&self) -> bool {
-        matches!(self.state, State::BackingOff(plan) if plan.no_room) && self.history().repeats > 0
+        self.waits_for_room() && self.history().repeats > 0
     }
 
     /// Lets the timer start the next round.
@@ -897,7 +902,7 @@ impl Acquisition {
             let in_time = round.ends.min(wait.deadline()) > cx.now;
             if in_time && history.repeats <= MOST_REPEATS {
                 // the lock was free, so the new round follows as soon as the nodes have room
-                history.last_round = Some(round);
+                history.note_round(cx, round);
                 return self.ask_nodes_until(cx, round.ends);
             }
         }
@@ -913,13 +918,7 @@ impl Acquisition {
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
         history.slow = NodeSet::EMPTY;
-        history.last_round = Some(round);
-        history.outages = Refusals::NONE;
-        for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
-            history
-                .outages
-                .note(node, (cx.now, round.number()), problem);
-        }
+        history.note_round(cx, round);
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
         let can_wait_for_message = !round.refused.is_empty() && !adopts;
         if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
@@ -1056,7 +1055,7 @@ impl Acquisition {
         let token = round.token.map(FencingToken::get);
         let history = self.history_mut();
         history.highest_counter = history.highest_counter.max(token);
-        history.last_round = Some(round);
+        history.note_round(cx, round);
         self.open_round(cx, ends, contest, Some(release))
     }
 

@@ -7,7 +7,7 @@ use super::acquire::{Acquisition, Next, State};
 use super::context::Context;
 use super::round::{Round, quorum_free_at};
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
-use crate::nodes::id::NodeId;
+use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 
@@ -117,13 +117,23 @@ impl Acquisition {
             return (Some(self.failure(cx, &round)), self.problems(cx, &round));
         }
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        if !group.suffices_with(cx.nodes.granting) {
-            let unusable = group.voters.difference(cx.nodes.granting);
-            let problems = cx.nodes.problems(unusable, cx.now).collect();
-            return (Some(AcquireFailure::Unreachable), problems);
-        }
-        let busy = group.voters.intersection(cx.busy).iter();
-        (None, busy.map(|node| (node, Problem::Overloaded)).collect())
+        let has_quorum = group.suffices_with(cx.nodes.granting);
+        let busy = if !has_quorum {
+            NodeSet::EMPTY
+        } else if self.waits_for_room()
+            && group.suffices_with(cx.nodes.granting.difference(cx.busy))
+        {
+            // the line of rounds has moved too late for this one
+            group.voters
+        } else {
+            cx.busy
+        };
+        let problem = |node| {
+            let overload = busy.contains(node).then_some(Problem::Overloaded);
+            Some((node, cx.nodes.problem(node, cx.now).or(overload)?))
+        };
+        let reason = (!has_quorum).then_some(AcquireFailure::Unreachable);
+        (reason, group.voters.iter().filter_map(problem).collect())
     }
 
     /// Fails between two rounds, for the given reason or for that of the last round.

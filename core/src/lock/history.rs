@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::contention::Contention;
+use super::context::Context;
 use super::deleted_key::FormerOwner;
 use super::refusals::Refusals;
 use super::round::Round;
@@ -48,6 +49,15 @@ impl History {
         repeats: 0,
         slow: NodeSet::EMPTY,
     };
+
+    /// Keeps a round that another one will follow, and why nodes could not vote in it.
+    pub(super) fn note_round(&mut self, cx: &Context, round: Round) {
+        self.last_round = Some(round);
+        self.outages = Refusals::NONE;
+        for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
+            self.outages.note(node, (cx.now, round.number()), problem);
+        }
+    }
 
     /// Notes a counter that is far ahead of the clocks.
     pub(super) fn note_ahead(&mut self, node: NodeId, counter: u64) {

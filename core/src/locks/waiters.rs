@@ -1,5 +1,7 @@
 //! Lets the locks of one client take turns on a key.
 
+use alloc::vec::Vec;
+
 use super::Locks;
 use super::key_queue::{KeyQueues, queue_name};
 use super::latches::Latches;
@@ -8,6 +10,7 @@ use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::lock::acquire::{Acquisition, State};
 use crate::lock::context::Context;
 use crate::lock::release::PendingRelease;
+use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::util::slab::Id;
 
@@ -136,7 +139,13 @@ impl KeyQueues {
         let asker = front
             .acquisition
             .filter(|it| it.has_lost_round() || !lock.has_lost_round());
-        let (known, problems) = holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
+        let (mut known, mut problems) =
+            holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
+        let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
+        if is_of_ticket && lock.request.adopts.is_none() {
+            // the nodes have refused the adoption before this lock, and the key may be free
+            (known, problems) = (None, Vec::new());
+        }
         let failed = AcquireFailed {
             lock: LockId(id),
             user_data: lock.request.user_data,

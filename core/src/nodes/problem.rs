@@ -54,7 +54,7 @@ pub enum Problem {
         /// Our longest lease.
         ours: Ttl,
     },
-    /// Too many commands to the node are not answered yet.
+    /// Too many other commands for the node were waiting, to be sent or to be answered.
     Overloaded,
     /// The node may have lost its locks, and does not vote for new ones yet.
     Quarantined(Quarantine),

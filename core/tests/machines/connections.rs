@@ -1012,3 +1012,35 @@ fn a_lock_behind_a_repeated_round_blames_the_busy_node() {
         "{failed:?}"
     );
 }
+
+/// The first round took so long that the second one would end too late.
+#[test]
+fn a_try_that_gets_its_turn_too_late_blames_the_overload() {
+    let mut wire = connected(4);
+    acquire(&mut wire, "first");
+    acquire(&mut wire, "second");
+    wire.events();
+    wire.to(at(400));
+    wire.receive(GRANTED);
+    wire.events();
+    wire.to(at(500));
+    let failed = failure(wire.events().pop().unwrap());
+    assert_eq!(failed.problems, [(node(0), Problem::Overloaded)]);
+}
+
+#[test]
+fn a_try_that_gets_no_turn_also_names_the_node_that_is_down() {
+    let mut config = config(3);
+    config.limits.in_flight = 4;
+    let mut world = World::with(&config);
+    world.down(2);
+    world.acquire_key("first", Wait::Try);
+    world.now = at(1);
+    let second = world.acquire_key("second", Wait::Try);
+    world.set.handle_timeout(at(501));
+    let mut failures = core::iter::repeat_with(|| failure(world.event()));
+    let problems = failures.find(|it| it.lock == second).unwrap().problems;
+    let (busy, down) = (Problem::Overloaded, Problem::Disconnected("gone".into()));
+    let expected = [(node(0), busy.clone()), (node(1), busy), (node(2), down)];
+    assert_eq!(problems, expected);
+}

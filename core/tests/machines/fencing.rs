@@ -240,6 +240,22 @@ fn an_error_names_the_silent_node_that_refused_the_token_of_an_earlier_round() {
     assert_eq!(failed.problems, [(node(0), Problem::Silent)]);
 }
 
+/// The repeated round has only just begun, so the error tells why the first one was lost.
+#[test]
+fn an_error_names_the_node_that_was_down_before_a_repeated_round() {
+    let mut world = world(&[0, 0, 0]);
+    world.down(2);
+    world.acquire(Wait::Until(at(10)));
+    let first = world.command(Operation::Acquire);
+    world.answer(0, &first, Said::Done);
+    world.answer(1, &first, Said::TokenTooLow(first.token.unwrap().get()));
+    world.ready(2);
+    world.set.handle_timeout(at(10));
+    let down = Problem::Disconnected("gone".into());
+    let expected = [(node(1), Problem::TokenTooLow), (node(2), down)];
+    assert_eq!(failure(world.event()).problems, expected);
+}
+
 /// A client that is far from the nodes needs these rounds to get ahead of a near one.
 #[test]
 fn after_a_pause_a_waiter_may_repeat_a_round_at_once_again() {

@@ -896,6 +896,23 @@ fn a_detached_lock_stays_on_the_nodes_and_is_forgotten_here() {
     world.no_event();
 }
 
+#[test]
+fn a_waiter_behind_an_adoption_does_not_report_that_there_is_nothing_to_adopt() {
+    let mut world = World::new(3);
+    world.down(2);
+    let (_, command) = adopt(&mut world, other_owner());
+    let waiter = world.acquire(Wait::Until(at(1)));
+    world.answer(0, &command, both(Said::Done, Said::Done));
+    world.answer(1, &command, both(Said::Missing, Said::HeldByOther(None)));
+    world.set.handle_timeout(at(1));
+    let failed = failure(world.event());
+    assert_eq!(
+        (failed.lock, failed.reason),
+        (waiter, AcquireFailure::Deadline)
+    );
+    assert_eq!(failed.problems, []);
+}
+
 fn other_owner() -> Owner {
     Owner::new(ClientId::from_random(*b"some other child"), 1)
 }
