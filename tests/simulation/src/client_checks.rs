@@ -1,7 +1,7 @@
-//! Compares what clients report with the true state: who holds a key, the order of events, and verdicts on releases.
+//! Compares what clients report with the true state: who holds a key, the order of events, failures, and verdicts.
 
-use quorlock_core::event::{Released, Verdict};
-use quorlock_core::{Event, FencingToken, LockId, NodeSet};
+use quorlock_core::event::{AcquireFailed, AcquireFailure, Released, Verdict};
+use quorlock_core::{Event, FencingToken, LockId, NodeSet, Problem};
 
 use super::client::Stage;
 use super::invariant::{Broken, Checked, Invariant};
@@ -184,6 +184,24 @@ const fn is_unlost(stage: Option<Stage>) -> bool {
 
 const fn is_released(stage: Option<Stage>) -> bool {
     matches!(stage, Some(Stage::Released { .. }))
+}
+
+/// Checks that the problems of the nodes explain the reason of a failure. A quorum can do without `spare` nodes.
+pub(super) fn check_failure(failed: &AcquireFailed, spare: usize, adopts: bool) -> Checked {
+    let has = |is_kind: fn(&Problem) -> bool| failed.problems.iter().any(|(_, it)| is_kind(it));
+    let nodes: NodeSet = failed.problems.iter().map(|(node, _)| *node).collect();
+    let lacks_quorum = nodes.len() > spare;
+    let is_explained = match failed.reason {
+        AcquireFailure::Closed | AcquireFailure::Deadline => true,
+        AcquireFailure::Contended { .. } | AcquireFailure::Unreachable => lacks_quorum,
+        AcquireFailure::Rejected => lacks_quorum && has(Problem::is_permanent),
+    };
+    let is_own = adopts || !has(|it| *it == Problem::NothingToAdopt);
+    if is_explained && is_own && nodes.len() == failed.problems.len() {
+        return Ok(());
+    }
+    let what = format!("{:?} because of {:?}", failed.reason, failed.problems);
+    Err(Invariant::FailureExplained.broken(what))
 }
 
 /// The true state when a client reports a release.
@@ -411,6 +429,35 @@ mod order_tests {
         // an event of an unknown lock
         let closed = Event::Closed(Closed { unconfirmed: NONE });
         assert_eq!(broken(check_order(0, &closed, |_| None)), None);
+    }
+}
+
+#[cfg(test)]
+mod failure_tests {
+    use super::super::invariant::by_hand::{broken, locks};
+    use super::*;
+
+    #[test]
+    fn a_failure_that_the_problems_do_not_explain_is_seen() {
+        use AcquireFailure::{Deadline, Rejected, Unreachable};
+        for (reason, problem, nodes, is_explained) in [
+            (Unreachable, Problem::Silent, 2, true),
+            (Unreachable, Problem::Silent, 1, false),
+            (Rejected, Problem::TooManyPrimaries, 2, true),
+            (Rejected, Problem::Silent, 2, false),
+            (Deadline, Problem::Silent, 0, true),
+            (Deadline, Problem::NothingToAdopt, 1, false),
+        ] {
+            let named = |node| (node, problem.clone());
+            let failed = AcquireFailed {
+                lock: locks()[0],
+                user_data: 0,
+                reason,
+                problems: NodeSet::first(nodes).iter().map(named).collect(),
+            };
+            let expected = (!is_explained).then_some(Invariant::FailureExplained);
+            assert_eq!(broken(check_failure(&failed, 1, false)), expected);
+        }
     }
 }
 

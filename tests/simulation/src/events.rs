@@ -6,7 +6,7 @@ use quorlock_core::event::{
 use quorlock_core::{Detached, Event, LockId, NodeSet, Problem};
 
 use super::client::Stage;
-use super::client_checks::{Belief, Facts, check_order, check_verdict};
+use super::client_checks::{Belief, Facts, check_failure, check_order, check_verdict};
 use super::invariant::{Checked, Invariant};
 use super::plan::Finish;
 use super::server::Server;
@@ -46,6 +46,10 @@ impl World<'_> {
             Event::AcquireFailed(it) => {
                 self.note(client, || failure(it.reason).into());
                 let wanted = self.clients[client].forget(it.lock);
+                let adopts = wanted
+                    .as_ref()
+                    .is_some_and(|it| it.operation.adopts.is_some());
+                check_failure(it, self.plan.settings.spare(self.servers.len()), adopts)?;
                 if wanted.is_some_and(|wanted| wanted.must) {
                     let what = format!("client {client} did not get a key: {:?}", it.problems);
                     return Err(Invariant::Progress.broken(what));

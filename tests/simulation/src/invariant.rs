@@ -43,6 +43,8 @@ pub enum Invariant {
     OneInFlight,
     /// At most one client adopts a detached lock.
     OneAdoption,
+    /// The problems of the nodes explain why an acquisition has failed.
+    FailureExplained,
 }
 
 impl Invariant {
@@ -64,6 +66,7 @@ impl Invariant {
             Self::ForgettersSilent => "I15, no votes after a loss of memory",
             Self::OwnRoundOnly => "I16, a grant counts for its round",
             Self::AllOrNone => "I17, all or none",
+            Self::FailureExplained => "failures are explained",
             Self::OneAdoption => "one adoption",
             Self::OneInFlight => "one command in flight",
         }

@@ -122,6 +122,14 @@ impl Settings {
         }
     }
 
+    /// How many of the nodes that vote on a key a quorum can do without.
+    pub(super) fn spare(&self, nodes: usize) -> usize {
+        match self.cluster {
+            Some(_) => 0,
+            None => nodes - self.needed(nodes),
+        }
+    }
+
     /// Whether clients can lock two keys together: there are two keys, on the same nodes, and waiters do not queue.
     pub(super) fn has_pairs(&self) -> bool {
         self.keys > 1 && self.cluster.is_none() && self.fairness == Fairness::Off
