@@ -896,6 +896,7 @@ impl Acquisition {
         if round.needs_higher_token()
             || self.lower_token(cx, &round)
             || self.has_voter_back(cx, &round)
+            || self.has_lacked_room(&round)
         {
             let history = self.history_mut();
             history.repeats += 1;
@@ -951,6 +952,13 @@ impl Acquisition {
         self.is_lost_only_by(round, |it| {
             matches!(it.problem, Problem::Quarantined(_)) && cx.nodes.granting.contains(it.node)
         })
+    }
+
+    /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
+    /// room, but the room may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
+    fn has_lacked_room(&self, round: &Round) -> bool {
+        round.held_on().is_empty()
+            && self.is_lost_only_by(round, |it| it.problem == Problem::Overloaded)
     }
 
     /// Whether a lost round could have won without its refusals of this kind.

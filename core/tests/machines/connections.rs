@@ -4,17 +4,18 @@ use core::convert::Infallible;
 use core::time::Duration;
 
 use bytes::BytesMut;
+use quorlock_core::commands::{Answer, Operation};
 use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::server::script;
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    AcquireRequest, CommandError, Config, Credentials, Event, Instant, LockId, NodeConfig, Output,
-    Problem, RestartCheck, Ttl, Wait,
+    AcquireRequest, CommandError, Config, Credentials, Event, Fencing, Instant, LockId, NodeConfig,
+    Output, Problem, RestartCheck, Ttl, Wait,
 };
 use quorlock_resp::DecodeLimits;
 
 use crate::support::wire::{HELLO, RUN, Wire, commands, info};
-use crate::support::{TTL, World, at, config, failure, millis, node};
+use crate::support::{Said, TTL, World, at, config, failure, millis, node};
 
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 const UNKNOWN: &str = "-ERR unknown command 'HELLO'\r\n";
@@ -1043,4 +1044,44 @@ fn a_try_that_gets_no_turn_also_names_the_node_that_is_down() {
     let (busy, down) = (Problem::Overloaded, Problem::Disconnected("gone".into()));
     let expected = [(node(0), busy.clone()), (node(1), busy), (node(2), down)];
     assert_eq!(problems, expected);
+}
+
+/// The `ZADD` has not raised the counter, so the lock must ask by script. But releases have filled the node meanwhile.
+#[test]
+fn a_try_whose_script_finds_the_node_full_goes_back_in_line() {
+    let mut config = config(1);
+    config.fencing = Fencing::On;
+    config.limits.in_flight = 8;
+    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
+    let mut wire = Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"));
+    acquire(&mut wire, "first");
+    assert!(wire.sent().contains("ZADD"));
+    for key in ["a", "b", "c", "d"] {
+        let done = quorlock_core::Owner::DONE;
+        wire.client.unlock(wire.now, key, done).unwrap();
+    }
+    wire.sent();
+    wire.receive("*2\r\n$10\r\n1700000000\r\n$1\r\n9\r\n+OK\r\n:0\r\n");
+    assert_eq!(wire.events(), []);
+    let asks = |wire: &mut Wire| wire.sent().contains(script::ACQUIRE.sha);
+    assert!(!asks(&mut wire), "the node is still full");
+    wire.receive(&":1\r\n".repeat(5));
+    assert!(asks(&mut wire));
+    wire.receive(GRANTED);
+    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+}
+
+/// Otherwise one slow node would multiply the rounds for each busy key.
+#[test]
+fn a_full_node_causes_no_further_round_if_the_key_has_an_owner() {
+    let mut world = World::new(3);
+    world.acquire_key("key", Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
+    world
+        .set
+        .handle_answer(world.now, node(0), acquire.id, full);
+    world.answer(1, &acquire, Said::HeldByOther(Some(millis(500))));
+    let reason = failure(world.event()).reason;
+    assert!(matches!(reason, AcquireFailure::Contended { .. }));
 }
