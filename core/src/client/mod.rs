@@ -598,7 +598,10 @@ impl CoreClient {
                     | Operation::Subscribe
                     | Operation::Unsubscribe
             );
-        if link.session.in_flight() >= limit / 2 && !has_right_of_way {
+        if !has_right_of_way
+            && let Some(excess) = link.session.in_flight().checked_sub(limit / 2)
+            && excess >= self.locks.cx.uncounted_on(node)
+        {
             return Err(Problem::Overloaded);
         }
         let was_idle = link.session.in_flight() == 0;

@@ -173,10 +173,15 @@ impl Context {
         self.config.limits.in_flight / 4
     }
 
-    /// The number of unanswered commands at which a node is busy. Up to a batch of renewals does not count: a client with many
-    /// locks has that many open for seconds.
+    /// The number of unanswered commands at which a node is busy.
     pub(crate) fn busy_from(&self, node: NodeId) -> usize {
-        self.batch() + self.renewals.open_on(node).min(self.batch())
+        self.batch() + self.uncounted_on(node)
+    }
+
+    /// How many unanswered commands take no room from acquires: up to a batch of renewals. A client with many locks has that many
+    /// open for seconds.
+    pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
+        self.renewals.open_on(node).min(self.batch())
     }
 
     /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has room, because

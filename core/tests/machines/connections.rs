@@ -1085,3 +1085,21 @@ fn a_full_node_causes_no_further_round_if_the_key_has_an_owner() {
     let reason = failure(world.event()).reason;
     assert!(matches!(reason, AcquireFailure::Contended { .. }));
 }
+
+/// Open renewals do not make a node busy, so the client starts new rounds. It must then send their commands.
+#[test]
+fn open_renewals_leave_room_for_a_whole_batch_of_rounds() {
+    let mut wire = connected(8);
+    for key in ["held", "held too"] {
+        acquire(&mut wire, key);
+        wire.receive(GRANTED);
+    }
+    wire.to(wire.now + millis(TTL / 3 + 1));
+    acquire(&mut wire, "first");
+    wire.sent();
+    for key in ["second", "third"] {
+        acquire(&mut wire, key);
+    }
+    let sent = wire.sent();
+    assert!(sent.contains("second") && sent.contains("third"), "{sent}");
+}
