@@ -378,7 +378,10 @@ impl Acquisition {
         let keys = &self.request.keys;
         let granting = cx.nodes.granting;
         let group = cx.group(keys, granting);
-        let server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
+        let mut server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
+        if self.attempt == 0 {
+            server_us = server_us.map(|us| cx.distinct_us(us));
+        }
         if let Some(counter) = self.catch_up_to(cx, group) {
             self.history_mut().highest_counter = Some(counter);
         }
@@ -1130,7 +1133,7 @@ impl Acquisition {
             {
                 if round.asked.is_empty() {
                     // no node has seen the token yet, and by now a clock is known
-                    let server_us = cx.nodes.server_us(cx.now);
+                    let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
                     let seen = self.history.as_ref().and_then(|it| it.highest_counter);
                     round.token = cx.config.fencing.propose(seen, server_us);
                 }

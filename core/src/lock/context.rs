@@ -31,6 +31,9 @@ const HEAD_START: u32 = 2 * MAX_RIVALS;
 /// See [`Context::turn`].
 const SHORTEST_TURN: Duration = Duration::from_millis(100);
 
+/// How far the tokens of a burst may get ahead of the first one, in µs. That is enough for a batch of rounds.
+const LONGEST_SPREAD_US: u64 = 4_000;
+
 /// Everything that a lock uses besides its own state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Context {
@@ -61,6 +64,8 @@ pub(crate) struct Context {
     deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
     owners: u64,
+    /// The last result of [`distinct_us`](Self::distinct_us).
+    last_us: u64,
 }
 
 /// The validity of a lease.
@@ -97,6 +102,7 @@ impl Context {
             round_took: Duration::ZERO,
             deadline_margin: config.drift.over(ping_after.saturating_add(round)),
             owners: 0,
+            last_us: 0,
             config,
         })
     }
@@ -104,6 +110,14 @@ impl Context {
     pub(crate) fn next_owner(&mut self) -> Owner {
         self.owners += 1;
         self.owner(self.owners)
+    }
+
+    /// The servers' time for the token of a first round: `us`, or a little more, so that it is above the last one. If two keys of a
+    /// burst share a counter and a token, their `ZADD` fails, and all its locks need a second round.
+    pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {
+        let is_taken = (us..us.saturating_add(LONGEST_SPREAD_US)).contains(&self.last_us);
+        self.last_us = if is_taken { self.last_us + 1 } else { us };
+        self.last_us
     }
 
     /// The owner of this client with this counter.

@@ -699,3 +699,20 @@ fn a_client_that_takes_many_locks_pads_the_counters() {
         assert_eq!(padded, expected);
     }
 }
+
+/// Two keys may share a counter. With equal tokens, `ZADD` would raise it only once, and all its locks would need a second round.
+#[test]
+fn tokens_that_come_together_rise() {
+    let config = Config {
+        fencing: Fencing::On,
+        ..config(1)
+    };
+    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
+    let mut wire = Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"));
+    for key in ["a", "b", "c"] {
+        let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    let zadd = commands(wire.sent().as_bytes()).pop().unwrap();
+    assert!(zadd[4] < zadd[6] && zadd[6] < zadd[8], "{zadd:?}");
+}
