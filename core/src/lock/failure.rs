@@ -113,11 +113,15 @@ impl Acquisition {
             State::BackingOff(_) if self.repeat_waits_for_room() => None,
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
-        if let Some(round) = round {
-            return (Some(self.failure(cx, &round)), self.problems(cx, &round));
-        }
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         let has_quorum = group.suffices_with(cx.nodes.granting);
+        if let Some(round) = round {
+            let reason = self.failure(cx, &round);
+            // an open round still waits for nodes that have stalled, so it does not show the outage
+            if reason != AcquireFailure::Deadline || has_quorum {
+                return (Some(reason), self.problems(cx, &round));
+            }
+        }
         let busy = if !has_quorum {
             NodeSet::EMPTY
         } else if self.waits_for_room()

@@ -1,11 +1,16 @@
 //! Locks whose parts are on different groups of nodes. The suite `conformance` has the tests that depend on the adapter.
-#![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
+#![allow(
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "tests"
+)]
 
 use core::time::Duration;
 use std::thread;
 use std::time::Instant;
 
-use futures_lite::future::block_on;
+use futures_lite::future::{block_on, poll_once};
 use quorlock_driver::{AcquireError, Client, Holder};
 use quorlock_groups::MultiRequest;
 use quorlock_tests::deployment::deployed;
@@ -65,6 +70,25 @@ fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
     block_on(request.acquire_within(Duration::from_nanos(1))).unwrap_err();
     let took = began.elapsed();
     assert!(took < Duration::from_secs(2), "{took:?}");
+}
+
+/// The first request has an open round, so the others never ask the node. They wait in its queue, or for its latch.
+#[test]
+fn a_request_behind_another_one_names_the_frozen_node() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    block_on(client.ready(Duration::from_secs(5))).unwrap();
+    fleet[0].pause();
+    let mut first = Box::pin(client.lock_all(["a", "b"]).acquire());
+    assert!(block_on(poll_once(&mut first)).is_none());
+    for keys in [["a", "b"], ["b", "c"]] {
+        let request = MultiRequest::new([client.lock_all(keys)]);
+        let refused = block_on(request.acquire_within(Duration::from_millis(1_500))).unwrap_err();
+        let AcquireError::Unreachable { refusal } = refused else {
+            panic!("{refused}")
+        };
+        assert_eq!(refusal.problems.len(), 1, "{refusal}");
+    }
 }
 
 #[test]
