@@ -118,11 +118,17 @@ impl Guard {
     async fn released(&mut self) -> Release {
         let client = &self.handle.state;
         let span = log::release_span(self.keys());
+        // `close` has released the lock before this call, so the answers of the nodes show no loss
+        let closed = self.state.read(|it| it.ended == Some(LostCause::Closed));
+        let closed = closed.then(|| Lost {
+            cause: LostCause::Closed,
+            valid_until: self.valid_until(),
+        });
         let Outcome::Released(released, at) =
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
             // the client's task has ended and reports nothing any more
-            return Release::unknown(self.valid_until(), client.names());
+            return Release::unknown(self.valid_until(), closed, client.names());
         };
         self.is_released = true;
         client.relay.wake_all();
@@ -136,7 +142,7 @@ impl Guard {
         let errors = self.state.read(|it| it.failures().errors.clone());
         Release {
             verdict,
-            lost,
+            lost: lost.or(closed),
             errors: named(&names, errors),
             report: released.report,
             names,
@@ -434,8 +440,8 @@ impl fmt::Debug for LostFuture {
 pub struct Release {
     /// The conclusion from the answers of all nodes.
     pub verdict: Verdict<Instant>,
-    /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, or they have lost it. So
-    /// another client may have had the lock during your work.
+    /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, they have lost it, or
+    /// [`close`](crate::Client::close) has released it. So another client may have had the lock during your work.
     pub lost: Option<Lost>,
     /// The error replies of servers, by the name of the node. The client sends the release to these nodes again.
     pub errors: Vec<(String, ServerError)>,
@@ -446,10 +452,10 @@ pub struct Release {
 
 impl Release {
     /// The result if the client's task has ended and can't report one.
-    fn unknown(until: Instant, names: AllNames) -> Self {
+    fn unknown(until: Instant, lost: Option<Lost>, names: AllNames) -> Self {
         Self {
             verdict: Verdict::Unverified { until },
-            lost: None,
+            lost,
             errors: Vec::new(),
             report: ReleaseReport {
                 unknown: NodeSet::first(names.len()),

@@ -13,7 +13,9 @@ use core::time::Duration;
 use std::thread;
 use std::time::Instant;
 
-use quorlock_blocking::{AcquireError, BlockingClient, BlockingGuard, JobRun, RunError, builder};
+use quorlock_blocking::{
+    AcquireError, BlockingClient, BlockingGuard, JobRun, LostCause, RunError, builder,
+};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
@@ -60,6 +62,18 @@ fn the_destructor_of_a_thread_local_value_may_release_and_close() {
     };
     thread::spawn(hold).join().unwrap();
     assert!(fleet.iter().all(|server| keys(server).is_empty()));
+}
+
+/// The holder works on while another thread closes the client, and another client gets the lock.
+#[test]
+fn a_release_says_that_the_client_was_closed_during_the_work() {
+    let fleet = Fleet::start(1);
+    let (client, other) = (client(&fleet), client(&fleet));
+    let guard = client.lock("key").acquire().unwrap();
+    client.close(Duration::from_secs(5));
+    let _next = other.lock("key").acquire().unwrap();
+    let cause = guard.release().lost.map(|lost| lost.cause);
+    assert_eq!(cause, Some(LostCause::Closed));
 }
 
 #[test]
