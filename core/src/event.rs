@@ -126,7 +126,7 @@ pub struct Extended {
     pub repaired: NodeSet,
 }
 
-/// See [`Event::ExtendFailed`].
+/// See [`Event::ExtendFailed`]. If the nodes in it leave a quorum, that quorum has answered after the end of the new lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExtendFailed {
     /// The lock.
