@@ -536,7 +536,7 @@ impl Acquisition {
         if let State::Acquiring(round) = &mut self.state
             && self.attempt == attempt
         {
-            if round.asked_again.contains(node) {
+            if round.asked_again.union(round.failed).contains(node) {
                 return Next::Stay;
             }
             if has_failed {

@@ -642,6 +642,19 @@ fn a_node_is_released_if_only_the_command_for_its_counter_was_not_sent() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
+/// The answer to a script could not count any more, and would hide why the node has failed.
+#[test]
+fn a_node_that_was_too_full_for_the_key_gets_no_script() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let [_, set, count] = plain_round(&mut world);
+    let not_sent = Answer::none(Operation::Set, CommandError::NotSent(Problem::Overloaded));
+    world
+        .set
+        .handle_answer(world.now, node(2), set.id, not_sent);
+    world.answer(2, &count, Said::Missing);
+    world.no_command();
+}
+
 /// The scripts that renew a lease ask for the time as well.
 #[test]
 fn a_user_who_may_not_ask_for_the_time_gets_no_lock() {
