@@ -899,7 +899,7 @@ impl Acquisition {
         if round.needs_higher_token()
             || self.lower_token(cx, &round)
             || self.has_voter_back(cx, &round)
-            || self.has_lacked_room(&round)
+            || self.has_lacked_room(cx, &round)
         {
             let history = self.history_mut();
             history.repeats += 1;
@@ -959,9 +959,15 @@ impl Acquisition {
 
     /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
     /// room, but the room may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
-    fn has_lacked_room(&self, round: &Round) -> bool {
+    fn has_lacked_room(&self, cx: &Context, round: &Round) -> bool {
+        let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
+        let full = self.refusers(round, is_full).union(cx.busy);
+        // if the other nodes are a quorum, a new round would not wait for room, and would get the same errors from them
         round.held_on().is_empty()
-            && self.is_lost_only_by(round, |it| it.problem == Problem::Overloaded)
+            && self.is_lost_only_by(round, is_full)
+            && !round
+                .group
+                .suffices_with(cx.nodes.granting.difference(full))
     }
 
     /// Whether a lost round could have won without its refusals of this kind.

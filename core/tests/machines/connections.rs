@@ -15,7 +15,7 @@ use quorlock_core::{
 use quorlock_resp::DecodeLimits;
 
 use crate::support::wire::{HELLO, RUN, Wire, commands, info};
-use crate::support::{Said, TTL, World, at, config, failure, millis, node};
+use crate::support::{Said, TTL, World, at, config, failed, failure, millis, node};
 
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 const UNKNOWN: &str = "-ERR unknown command 'HELLO'\r\n";
@@ -1084,6 +1084,27 @@ fn a_full_node_causes_no_further_round_if_the_key_has_an_owner() {
     world.answer(1, &acquire, Said::HeldByOther(Some(millis(500))));
     let reason = failure(world.event()).reason;
     assert!(matches!(reason, AcquireFailure::Contended { .. }));
+}
+
+/// The two other nodes have room, so a new round would start at once, and fail in the same way.
+#[test]
+fn a_full_node_causes_no_further_round_if_another_node_answers_with_an_error() {
+    let mut world = World::new(3);
+    world.acquire_key("key", Wait::Try);
+    let mut rounds = 0;
+    while let Some(command) = world.next_command() {
+        if command.operation() == Operation::Acquire {
+            rounds += 1;
+            let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
+            world
+                .set
+                .handle_answer(world.now, node(0), command.id, full);
+            world.answer(2, &command, Said::Done);
+            world.answer(1, &command, failed("OOM command not allowed"));
+        }
+    }
+    assert_eq!(rounds, 1);
+    assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
 }
 
 /// Open renewals do not make a node busy, so the client starts new rounds. It must then send their commands.
