@@ -418,7 +418,8 @@ impl Acquisition {
     /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
     fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
-        if self.history().repeats == 0 {
+        let history = self.history();
+        if history.repeats == 0 || history.highest_counter.is_none() {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ

@@ -256,6 +256,19 @@ fn an_error_names_the_node_that_was_down_before_a_repeated_round() {
     assert_eq!(failure(world.event()).problems, expected);
 }
 
+/// A lead would make the first rounds of other locks fail, until the clocks have passed the counter.
+#[test]
+fn a_round_that_is_repeated_for_lack_of_room_has_no_lead() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    world.now = at(300);
+    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
+    world.set.handle_answer(world.now, node(0), first.id, full);
+    let token = world.command(Operation::Acquire).token;
+    assert_eq!(token, Some(FencingToken::new(EPOCH + 300_000 + MARGIN)));
+}
+
 /// A client that is far from the nodes needs these rounds to get ahead of a near one.
 #[test]
 fn after_a_pause_a_waiter_may_repeat_a_round_at_once_again() {
