@@ -1,7 +1,5 @@
 //! Lets the locks of one client take turns on a key.
 
-use alloc::vec::Vec;
-
 use super::Locks;
 use super::key_queue::{KeyQueues, queue_name};
 use super::latches::Latches;
@@ -143,8 +141,9 @@ impl KeyQueues {
             holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
         let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
         if is_of_ticket && lock.request.adopts.is_none() {
-            // the nodes have refused the adoption before this lock, and the key may be free
-            (known, problems) = (None, Vec::new());
+            // the nodes have refused the adoption before this lock, and the key may be free; only an outage holds up both
+            known = known.filter(|it| *it == AcquireFailure::Unreachable);
+            problems.retain(|it| known.is_some() && it.1 != Problem::NothingToAdopt);
         }
         let failed = AcquireFailed {
             lock: LockId(id),

@@ -4,8 +4,8 @@ use bytes::BytesMut;
 use quorlock_core::commands::{Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, Owner, RequestError,
-    RestartCheck, ServerError, Ttl, UnknownLock, Wait,
+    AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, Owner, Problem,
+    RequestError, RestartCheck, ServerError, Ttl, UnknownLock, Wait,
 };
 
 use crate::support::told::{free, waiting};
@@ -911,6 +911,26 @@ fn a_waiter_behind_an_adoption_does_not_report_that_there_is_nothing_to_adopt() 
         (waiter, AcquireFailure::Deadline)
     );
     assert_eq!(failed.problems, []);
+}
+
+#[test]
+fn a_waiter_behind_an_adoption_names_the_nodes_that_are_down() {
+    let mut world = World::new(3);
+    let (_, command) = adopt(&mut world, other_owner());
+    let waiter = world.acquire(Wait::Until(at(1)));
+    world.answer(0, &command, both(Said::Missing, Said::HeldByOther(None)));
+    for index in [1, 2] {
+        world.down(index);
+        world.answer(index, &command, Said::ConnectionLost);
+    }
+    world.set.handle_timeout(at(1));
+    let failed = failure(world.event());
+    assert_eq!(
+        (failed.lock, failed.reason),
+        (waiter, AcquireFailure::Unreachable)
+    );
+    let down = Problem::Disconnected("gone".into());
+    assert_eq!(failed.problems, [(node(1), down.clone()), (node(2), down)]);
 }
 
 fn other_owner() -> Owner {
