@@ -419,12 +419,22 @@ impl Acquisition {
     /// client near the nodes could raise the counter each time while our command is on its way.
     fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
         let history = self.history();
-        if history.repeats == 0 || history.highest_counter.is_none() {
+        if history.repeats == 0 || history.highest_counter.is_none() || self.has_met_own_token() {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ
         let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
         cx.now.duration_since(contest.began).min(most)
+    }
+
+    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That `ZADD` has missed
+    /// the counter of another lock. No client has outbid this one, so its next token needs no lead. A counter that is ahead makes a
+    /// later `ZADD` miss: if all locks of a `ZADD` took a lead, each miss could cause several new ones, without end.
+    fn has_met_own_token(&self) -> bool {
+        let history = self.history();
+        history.last_round.as_ref().is_some_and(|round| {
+            !round.plain.is_empty() && round.token.map(FencingToken::get) == history.highest_counter
+        })
     }
 
     /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for

@@ -703,16 +703,61 @@ fn a_client_that_takes_many_locks_pads_the_counters() {
 /// Two keys may share a counter. With equal tokens, `ZADD` would raise it only once, and all its locks would need a second round.
 #[test]
 fn tokens_that_come_together_rise() {
-    let config = Config {
-        fencing: Fencing::On,
-        ..config(1)
-    };
-    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
-    let mut wire = Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"));
+    let mut wire = plain_wire();
     for key in ["a", "b", "c"] {
         let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
         wire.client.acquire(wire.now, request).unwrap();
     }
     let zadd = commands(wire.sent().as_bytes()).pop().unwrap();
     assert!(zadd[4] < zadd[6] && zadd[6] < zadd[8], "{zadd:?}");
+}
+
+/// A client whose node takes locks without a script.
+fn plain_wire() -> Wire {
+    let config = Config {
+        fencing: Fencing::On,
+        ..config(1)
+    };
+    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
+    Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"))
+}
+
+/// Asks for `count` free locks at once. The node answers each `ZADD` with `missed` counters too few. Returns the tokens of each.
+fn take_together(wire: &mut Wire, name: &str, count: usize, missed: usize) -> Vec<Vec<u64>> {
+    for number in 0..count {
+        let request = AcquireRequest::new(format!("{name}-{number}"), Ttl::from_millis(10_000));
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    let sent = commands(wire.sent().as_bytes());
+    wire.to(wire.now + millis(50));
+    let mut zadds = Vec::new();
+    for command in sent {
+        let reply = match command[0].as_str() {
+            "TIME" => "*2\r\n$10\r\n1700000000\r\n$1\r\n0\r\n".into(),
+            "ZADD" if command[2] == "GT" => {
+                let tokens = command[4..].iter().step_by(2);
+                zadds.push(tokens.map(|it| it.parse().unwrap()).collect());
+                format!(":{}\r\n", command[4..].len() / 2 - missed)
+            }
+            _ => "+OK\r\n".into(),
+        };
+        wire.receive(&reply);
+    }
+    zadds
+}
+
+/// A counter that is ahead makes a later `ZADD` miss. If all its locks took a lead, one miss could cause many more.
+#[test]
+fn only_the_outbid_lock_of_a_zadd_takes_a_lead() {
+    let mut wire = plain_wire();
+    let tokens = take_together(&mut wire, "key", 2, 1).remove(0);
+    assert_eq!(commands(wire.sent().as_bytes()).len(), 2, "two scripts");
+    wire.to(wire.now + millis(50));
+    for counter in [tokens[0], tokens[1] + 1] {
+        wire.receive(&format!("*3\r\n:-4\r\n:{counter}\r\n:1700000000100000\r\n"));
+    }
+    let repeats = commands(wire.sent().as_bytes());
+    let repeats = repeats.iter().filter(|it| it[4] == "quorlock:tokens");
+    let ms_later = |it: &Vec<String>| (it[9].parse::<u64>().unwrap() - tokens[0]) / 1_000;
+    assert_eq!(repeats.map(ms_later).collect::<Vec<_>>(), [100, 200]);
 }
