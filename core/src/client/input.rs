@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::Value;
 
-use super::CoreClient;
+use super::{AFTER_MISS, CoreClient};
 use crate::cluster::Cluster;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::SlotRange;
@@ -47,6 +47,7 @@ impl CoreClient {
             granted: &mut link.granted,
             open_waits: &mut link.open_waits,
             joined: &mut link.joined,
+            few_counters_until: &mut self.few_counters_until,
             found: Found::default(),
         };
         let result = link
@@ -120,6 +121,8 @@ struct Reader<'a> {
     open_waits: &'a mut u8,
     /// See [`Link::joined`].
     joined: &'a mut VecDeque<CommandId>,
+    /// See [`CoreClient::few_counters_until`].
+    few_counters_until: &'a mut Instant,
     found: Found,
 }
 
@@ -264,7 +267,11 @@ impl Reader<'_> {
             && operation == Operation::Count
         {
             // if a counter was not raised, the client asks by script for each lock
-            Answer::Count(Ok(usize::try_from(raised) == Ok(count)))
+            let has_raised_all = usize::try_from(raised) == Ok(count);
+            if !has_raised_all && count > 1 {
+                *self.few_counters_until = self.now + AFTER_MISS;
+            }
+            Answer::Count(Ok(has_raised_all))
         } else if operation == Operation::Release && value == Value::Integer(1) {
             Answer::Release(Ok(ReleaseReply::Released))
         } else {

@@ -40,6 +40,13 @@ const OPEN_WAITS: u8 = 2;
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_JOINED: usize = 32;
 
+/// The most counters in one `ZADD` after a `ZADD` has missed a counter. Each lock of such a `ZADD` needs two scripts and three round
+/// trips. Still fewer counters would mean many more open commands, and so less room for rounds.
+const FEW_COUNTERS: usize = 4;
+
+/// How long the client keeps to [`FEW_COUNTERS`] after the last miss.
+const AFTER_MISS: Duration = Duration::from_secs(1);
+
 /// Locks over a group of nodes, as a state machine without I/O.
 ///
 /// The application calls [`acquire`](Self::acquire), [`extend`](Self::extend), [`release`](Self::release),
@@ -65,6 +72,8 @@ pub struct CoreClient {
     random: Random,
     /// Commands that are sent as one `ZADD`.
     counts: Vec<Command>,
+    /// Until this time, a `ZADD` has at most [`FEW_COUNTERS`].
+    few_counters_until: Instant,
     /// Releases that are sent as one call.
     releases: Vec<Command>,
     /// The command that is being sent, encoded once for all its nodes.
@@ -124,6 +133,7 @@ impl CoreClient {
             outputs: VecDeque::new(),
             random: Random::new(!config.seed),
             counts: Vec::new(),
+            few_counters_until: Instant::ORIGIN,
             releases: Vec::new(),
             scratch: BytesMut::new(),
             config,
@@ -473,7 +483,9 @@ impl CoreClient {
             others.len() < MOST_JOINED && others.first().is_none_or(|first| first.to == command.to)
         };
         if operation == Operation::Count {
-            if !goes_with(&self.counts) {
+            let is_full =
+                self.counts.len() >= FEW_COUNTERS && self.locks.cx.now < self.few_counters_until;
+            if is_full || !goes_with(&self.counts) {
                 self.send_counts();
             }
             self.counts.push(command);

@@ -761,3 +761,18 @@ fn only_the_outbid_lock_of_a_zadd_takes_a_lead() {
     let ms_later = |it: &Vec<String>| (it[9].parse::<u64>().unwrap() - tokens[0]) / 1_000;
     assert_eq!(repeats.map(ms_later).collect::<Vec<_>>(), [100, 200]);
 }
+
+/// A distant client is often outbid on a shared counter. Each time, all locks of that `ZADD` need a second round.
+#[test]
+fn after_a_miss_few_locks_share_a_zadd_for_a_while() {
+    let sizes = |zadds: Vec<Vec<u64>>| zadds.iter().map(Vec::len).collect::<Vec<_>>();
+    for (first, expected) in [(1, &[10][..]), (2, &[4, 4, 2])] {
+        let mut wire = plain_wire();
+        take_together(&mut wire, "missed", first, 1);
+        wire.sent();
+        wire.receive(&"*3\r\n:0\r\n:500\r\n:1700000000050000\r\n".repeat(first));
+        assert_eq!(sizes(take_together(&mut wire, "soon", 10, 0)), expected);
+        wire.to(wire.now + millis(950));
+        assert_eq!(sizes(take_together(&mut wire, "later", 10, 0)), [10]);
+    }
+}
