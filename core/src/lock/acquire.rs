@@ -15,7 +15,8 @@
 //! same node. The script gives the reason, or grants the lock after all.
 //!
 //! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one is missing,
-//! each of these locks counts as refused on that node, and the client asks for it by script.
+//! each of these locks counts as refused on that node, and the client asks for it by script. For the next second, fewer locks share
+//! a `ZADD`.
 //!
 //! The script does two more things, which are not needed here. It refuses commands that are executed late: here, the client ends
 //! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
