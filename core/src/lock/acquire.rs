@@ -974,12 +974,12 @@ impl Acquisition {
     fn has_lacked_room(&self, cx: &Context, round: &Round) -> bool {
         let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let full = self.refusers(round, is_full).union(cx.busy);
-        // if the other nodes are a quorum, a new round would not wait for room, and would get the same errors from them
-        round.held_on().is_empty()
-            && self.is_lost_only_by(round, is_full)
-            && !round
-                .group
-                .suffices_with(cx.nodes.granting.difference(full))
+        let with_room = cx.nodes.granting.difference(full);
+        let willing = with_room.difference(self.refusers(round, |_| true));
+        // If the nodes with room are a quorum, a new round starts at once. Those that have refused would then refuse again.
+        let is_in_vain =
+            round.group.suffices_with(with_room) && !round.group.suffices_with(willing);
+        round.held_on().is_empty() && self.is_lost_only_by(round, is_full) && !is_in_vain
     }
 
     /// Whether a lost round could have won without its refusals of this kind.

@@ -668,6 +668,26 @@ fn a_node_that_was_too_full_for_the_key_gets_no_script() {
     world.no_command();
 }
 
+/// The second node has not refused anything, so it may grant the next round.
+#[test]
+fn a_round_that_lacked_room_is_repeated_if_a_lost_node_is_back() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let [_, set, count] = plain_round(&mut world);
+    world.answer(2, &count, Said::Done);
+    world.down(1);
+    world.answer(1, &set, Said::ConnectionLost);
+    world.ready(1);
+    world.answer(0, &count, Said::Missing);
+    let script = world.command(Operation::Acquire);
+    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
+    world.set.handle_answer(world.now, node(0), script.id, full);
+    world.command(Operation::Release);
+    let second = world.command(Operation::Acquire);
+    world.answer(1, &second, Said::Done);
+    world.answer(2, &second, Said::Done);
+    assert_eq!(acquired(world.event()).rounds, 2);
+}
+
 /// The scripts that renew a lease ask for the time as well.
 #[test]
 fn a_user_who_may_not_ask_for_the_time_gets_no_lock() {
