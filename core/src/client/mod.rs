@@ -40,8 +40,8 @@ const OPEN_WAITS: u8 = 2;
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_JOINED: usize = 32;
 
-/// The most counters in one `ZADD` after a `ZADD` has missed a counter. Each lock of such a `ZADD` needs two scripts and three round
-/// trips. Still fewer counters would mean many more open commands, and so less room for rounds.
+/// The most counters in one `ZADD` after a `ZADD` for several locks has missed one. A miss costs each lock of its `ZADD` two more
+/// round trips, each with a script. A lower limit would mean many more open commands, and so less room for rounds.
 const FEW_COUNTERS: usize = 4;
 
 /// How long the client keeps to [`FEW_COUNTERS`] after the last miss.

@@ -428,9 +428,10 @@ impl Acquisition {
         cx.now.duration_since(contest.began).min(most)
     }
 
-    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That `ZADD` has missed
-    /// the counter of another lock. No client has outbid this one, so its next token needs no lead. A counter that is ahead makes a
-    /// later `ZADD` miss: if all locks of a `ZADD` took a lead, each miss could cause several new ones, without end.
+    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
+    /// `ZADD` has missed the counter of another lock, or if the key was free only after our `SET`. No client has outbid this lock,
+    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` took one, each miss could
+    /// cause several new ones, without end.
     fn has_met_own_token(&self) -> bool {
         let history = self.history();
         history.last_round.as_ref().is_some_and(|round| {
