@@ -126,7 +126,8 @@ pub struct Extended {
     pub repaired: NodeSet,
 }
 
-/// See [`Event::ExtendFailed`]. If the nodes in it leave a quorum, that quorum has answered after the end of the new lease.
+/// See [`Event::ExtendFailed`]. A renewal also fails if its quorum answers after the end of the new lease. Then the three sets of
+/// nodes may be empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExtendFailed {
     /// The lock.

@@ -127,7 +127,7 @@ impl Acquisition {
         } else if self.waits_for_room()
             && group.suffices_with(cx.nodes.granting.difference(cx.busy))
         {
-            // the line of rounds has moved too late for this one
+            // there is room now, but it came too late for a round
             group.voters
         } else {
             cx.busy
