@@ -1,6 +1,6 @@
 //! The processes of the command: finds, signals and kills them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::io::{self, Read};
 use std::net::Shutdown;
@@ -19,6 +19,9 @@ use super::starter;
 
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
 const ADOPTS: bool = cfg!(target_os = "linux");
+
+/// How often a [`walk`] looks at the children of this process, at most. A command may leave new orphans without end.
+const MOST_LOOKS: usize = 4;
 
 /// The command and its descendants.
 #[derive(Debug)]
@@ -217,14 +220,21 @@ pub(super) fn descendants_through(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     }
 }
 
-/// The children of this process that `is_wanted` accepts, their children, and so on.
+/// The children of this process that `is_wanted` accepts, their children, and so on. If a parent ends meanwhile, this process adopts
+/// its children. So the walk looks at its own children again, until it finds no new ones.
 fn walk(is_wanted: impl Fn(Pid) -> bool, children: impl Fn(Pid) -> Vec<Pid>) -> Vec<Pid> {
-    let mut found = children(getpid());
-    found.retain(|pid| is_wanted(*pid));
-    let mut next = 0;
-    while let Some(&parent) = found.get(next) {
-        found.extend(children(parent));
-        next += 1;
+    let (mut found, mut seen) = (Vec::new(), HashSet::new());
+    for _ in 0..MOST_LOOKS {
+        let mut next = found.len();
+        let own = children(getpid()).into_iter();
+        found.extend(own.filter(|pid| is_wanted(*pid) && seen.insert(*pid)));
+        if next == found.len() {
+            break;
+        }
+        while let Some(&parent) = found.get(next) {
+            found.extend(children(parent).into_iter().filter(|pid| seen.insert(*pid)));
+            next += 1;
+        }
     }
     found
 }
@@ -291,6 +301,7 @@ fn numbers(of: Pid) -> Option<[Option<Pid>; 3]> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+    use core::cell::Cell;
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
     use std::thread;
@@ -298,6 +309,19 @@ mod tests {
     use rustix::process::getpriority_process;
 
     use super::*;
+
+    /// The command ends after the first look at our children, so this process adopts its step.
+    #[test]
+    fn a_step_is_found_although_its_parent_ends_meanwhile() {
+        let [command, step] = [i32::MAX - 1, i32::MAX].map(|it| Pid::from_raw(it).unwrap());
+        let has_ended = Cell::new(false);
+        let children = |of| match (of == getpid(), has_ended.replace(true)) {
+            (true, false) => vec![command],
+            (true, true) => vec![command, step],
+            (false, _) => Vec::new(),
+        };
+        assert_eq!(walk(|_| true, children), [command, step]);
+    }
 
     #[test]
     fn descendants_are_found_in_both_ways_and_killed() {
