@@ -305,13 +305,7 @@ fn too_few_answers_to_several_releases_end_the_connection() {
 #[test]
 fn tokens_that_come_together_are_one_command() {
     for (raised, granted) in [(2, 2), (1, 0)] {
-        let config = Config {
-            fencing: Fencing::On,
-            ..config(1)
-        };
-        let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
-        // it can raise a score
-        let mut wire = Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"));
+        let mut wire = Wire::plain(config(1));
         let ttl = Ttl::new(millis(TTL)).unwrap();
         for key in ["a", "b"] {
             let request = AcquireRequest::new(key, ttl);
@@ -703,23 +697,13 @@ fn a_client_that_takes_many_locks_pads_the_counters() {
 /// Two keys may share a counter. With equal tokens, `ZADD` would raise it only once, and all its locks would need a second round.
 #[test]
 fn tokens_that_come_together_rise() {
-    let mut wire = plain_wire();
+    let mut wire = Wire::plain(config(1));
     for key in ["a", "b", "c"] {
         let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
         wire.client.acquire(wire.now, request).unwrap();
     }
     let zadd = commands(wire.sent().as_bytes()).pop().unwrap();
     assert!(zadd[4] < zadd[6] && zadd[6] < zadd[8], "{zadd:?}");
-}
-
-/// A client whose node takes locks without a script.
-fn plain_wire() -> Wire {
-    let config = Config {
-        fencing: Fencing::On,
-        ..config(1)
-    };
-    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
-    Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"))
 }
 
 /// Asks for `count` free locks at once. The node answers each `ZADD` with `missed` counters too few. Returns the tokens of each.
@@ -749,7 +733,7 @@ fn take_together(wire: &mut Wire, name: &str, count: usize, missed: usize) -> Ve
 /// A counter that is ahead makes a later `ZADD` miss. If all its locks took a lead, one miss could cause many more.
 #[test]
 fn only_the_outbid_lock_of_a_zadd_takes_a_lead() {
-    let mut wire = plain_wire();
+    let mut wire = Wire::plain(config(1));
     let tokens = take_together(&mut wire, "key", 2, 1).remove(0);
     assert_eq!(commands(wire.sent().as_bytes()).len(), 2, "two scripts");
     wire.to(wire.now + millis(50));
@@ -767,7 +751,7 @@ fn only_the_outbid_lock_of_a_zadd_takes_a_lead() {
 fn after_a_miss_few_locks_share_a_zadd_for_a_while() {
     let sizes = |zadds: Vec<Vec<u64>>| zadds.iter().map(Vec::len).collect::<Vec<_>>();
     for (first, expected) in [(1, &[10][..]), (2, &[4, 4, 2])] {
-        let mut wire = plain_wire();
+        let mut wire = Wire::plain(config(1));
         take_together(&mut wire, "missed", first, 1);
         wire.sent();
         wire.receive(&"*3\r\n:0\r\n:500\r\n:1700000000050000\r\n".repeat(first));

@@ -4,13 +4,13 @@ use core::convert::Infallible;
 use core::time::Duration;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{Answer, Operation};
+use quorlock_core::commands::Operation;
 use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::server::script;
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    AcquireRequest, CommandError, Config, Credentials, Event, Fencing, Instant, LockId, NodeConfig,
-    Output, Problem, RestartCheck, Ttl, Wait,
+    AcquireRequest, CommandError, Config, Credentials, Event, Instant, LockId, NodeConfig, Output,
+    Problem, RestartCheck, Ttl, Wait,
 };
 use quorlock_resp::DecodeLimits;
 
@@ -1050,10 +1050,8 @@ fn a_try_that_gets_no_turn_also_names_the_node_that_is_down() {
 #[test]
 fn a_try_whose_script_finds_the_node_full_goes_back_in_line() {
     let mut config = config(1);
-    config.fencing = Fencing::On;
     config.limits.in_flight = 8;
-    let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
-    let mut wire = Wire::ready_with(config, &server.replace("-ERR syntax error", ":0"));
+    let mut wire = Wire::plain(config);
     acquire(&mut wire, "first");
     assert!(wire.sent().contains("ZADD"));
     for key in ["a", "b", "c", "d"] {
@@ -1077,10 +1075,7 @@ fn a_full_node_causes_no_further_round_if_the_key_has_an_owner() {
     let mut world = World::new(3);
     world.acquire_key("key", Wait::Try);
     let acquire = world.command(Operation::Acquire);
-    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
-    world
-        .set
-        .handle_answer(world.now, node(0), acquire.id, full);
+    world.answer(0, &acquire, Said::Overloaded);
     world.answer(1, &acquire, Said::HeldByOther(Some(millis(500))));
     let reason = failure(world.event()).reason;
     assert!(matches!(reason, AcquireFailure::Contended { .. }));
@@ -1095,10 +1090,7 @@ fn a_full_node_causes_no_further_round_if_another_node_answers_with_an_error() {
     while let Some(command) = world.next_command() {
         if command.operation() == Operation::Acquire {
             rounds += 1;
-            let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
-            world
-                .set
-                .handle_answer(world.now, node(0), command.id, full);
+            world.answer(0, &command, Said::Overloaded);
             world.answer(2, &command, Said::Done);
             world.answer(1, &command, failed("OOM command not allowed"));
         }

@@ -1,9 +1,9 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
-use quorlock_core::commands::{Answer, ClockSample, Operation, ServerInfo};
+use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::{
-    AcquireRequest, CommandError, Config, Event, Fencing, FencingToken, Problem, Quorum, Ttl, Wait,
+    AcquireRequest, Config, Event, Fencing, FencingToken, Problem, Quorum, Ttl, Wait,
 };
 
 use crate::support::{
@@ -263,8 +263,7 @@ fn a_round_that_is_repeated_for_lack_of_room_has_no_lead() {
     world.acquire(Wait::Try);
     let first = world.command(Operation::Acquire);
     world.now = at(300);
-    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
-    world.set.handle_answer(world.now, node(0), first.id, full);
+    world.answer(0, &first, Said::Overloaded);
     let token = world.command(Operation::Acquire).token;
     assert_eq!(token, Some(FencingToken::new(EPOCH + 300_000 + MARGIN)));
 }
@@ -647,10 +646,7 @@ fn a_node_is_released_if_only_the_command_for_its_counter_was_not_sent() {
     world.answer(0, &count, Said::Done);
     world.answer(1, &count, Said::Done);
     let lock = acquired(world.event()).lock;
-    let not_sent = Answer::none(Operation::Count, CommandError::NotSent(Problem::Overloaded));
-    world
-        .set
-        .handle_answer(world.now, node(2), count.id, not_sent);
+    world.answer(2, &count, Said::Overloaded);
     world.set.release(world.now, lock).unwrap();
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
@@ -660,10 +656,7 @@ fn a_node_is_released_if_only_the_command_for_its_counter_was_not_sent() {
 fn a_node_that_was_too_full_for_the_key_gets_no_script() {
     let mut world = world_of(&[0, 0, 0], true);
     let [_, set, count] = plain_round(&mut world);
-    let not_sent = Answer::none(Operation::Set, CommandError::NotSent(Problem::Overloaded));
-    world
-        .set
-        .handle_answer(world.now, node(2), set.id, not_sent);
+    world.answer(2, &set, Said::Overloaded);
     world.answer(2, &count, Said::Missing);
     world.no_command();
 }
@@ -679,8 +672,7 @@ fn a_round_that_lacked_room_is_repeated_if_a_lost_node_is_back() {
     world.ready(1);
     world.answer(0, &count, Said::Missing);
     let script = world.command(Operation::Acquire);
-    let full = Answer::Acquire(Err(CommandError::NotSent(Problem::Overloaded)));
-    world.set.handle_answer(world.now, node(0), script.id, full);
+    world.answer(0, &script, Said::Overloaded);
     world.command(Operation::Release);
     let second = world.command(Operation::Acquire);
     world.answer(1, &second, Said::Done);

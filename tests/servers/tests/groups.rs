@@ -58,13 +58,19 @@ fn far_too_many_keys_are_refused_at_once() {
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
 
-/// A caller passes on what is left of its own deadline, which may be next to nothing.
-#[test]
-fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
+/// A node that froze after its client had connected.
+fn frozen() -> (Fleet, Client) {
     let fleet = Fleet::start(1);
     let client = client(&fleet);
     block_on(client.ready(Duration::from_secs(5))).unwrap();
     fleet[0].pause();
+    (fleet, client)
+}
+
+/// A caller passes on what is left of its own deadline, which may be next to nothing.
+#[test]
+fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
+    let (_fleet, client) = frozen();
     let began = Instant::now();
     let request = MultiRequest::new([client.lock("a")]);
     block_on(request.acquire_within(Duration::from_nanos(1))).unwrap_err();
@@ -75,10 +81,7 @@ fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
 /// The first request has an open round, so the others never ask the node. They wait in its queue, or for its latch.
 #[test]
 fn a_request_behind_another_one_names_the_frozen_node() {
-    let fleet = Fleet::start(1);
-    let client = client(&fleet);
-    block_on(client.ready(Duration::from_secs(5))).unwrap();
-    fleet[0].pause();
+    let (_fleet, client) = frozen();
     let mut first = Box::pin(client.lock_all(["a", "b"]).acquire());
     assert!(block_on(poll_once(&mut first)).is_none());
     for keys in [["a", "b"], ["b", "c"]] {

@@ -105,6 +105,8 @@ pub(crate) enum Said {
     NotArmed,
     NotNext(Duration),
     OtherMaxTtl(u64),
+    /// The client has not sent the command, because the node is full.
+    Overloaded,
     Quarantined(Duration),
     Refused(ServerError),
     TokenTooHigh,
@@ -120,6 +122,9 @@ impl Said {
     pub(crate) fn to(&self, operation: Operation) -> Answer {
         match (operation, self) {
             (_, Self::ConnectionLost) => Answer::none(operation, CommandError::ConnectionLost),
+            (_, Self::Overloaded) => {
+                Answer::none(operation, CommandError::NotSent(Problem::Overloaded))
+            }
             (_, Self::Refused(error)) => {
                 Answer::none(operation, CommandError::Refused(error.clone()))
             }

@@ -4,7 +4,8 @@ use core::convert::Infallible;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, Config, Conn, CoreClient, Event, Instant, Output, Ttl, Wait, server::script,
+    AcquireRequest, Config, Conn, CoreClient, Event, Fencing, Instant, Output, Ttl, Wait,
+    server::script,
 };
 use quorlock_resp::{Decoder, Value};
 
@@ -94,6 +95,13 @@ impl Wire {
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.events();
         wire
+    }
+
+    /// A ready client with fencing. Its server has a clock and can raise a score, so the client takes free locks without a script.
+    pub(crate) fn plain(mut config: Config) -> Self {
+        config.fencing = Fencing::On;
+        let server = info(&format!("{RUN}\r\nserver_time_usec:1700000000000000"));
+        Self::ready_with(config, &server.replace("-ERR syntax error", ":0"))
     }
 
     pub(crate) fn connect(&mut self) {
