@@ -1,4 +1,4 @@
-//! Compares what clients report with the true state: who holds a key, the order of events, failures, and verdicts.
+//! Checks the reports of clients: their grants, the order of their events, their errors, and their verdicts on releases.
 
 use quorlock_core::event::{AcquireFailed, AcquireFailure, Released, Verdict};
 use quorlock_core::{Event, FencingToken, LockId, NodeSet, Problem};
