@@ -257,17 +257,23 @@ impl AllOrNothing {
     /// When the phase ends, if it has a fixed end.
     fn due(&self) -> Option<Instant> {
         let due = match self.phase {
-            OverallState::Gathering { since } => match self.wait {
-                Wait::Forever => since + self.hold_for,
-                Wait::Try => Instant::NEVER,
-                Wait::Until(deadline) => {
-                    since + self.hold_for.min(deadline.duration_since(since) / 2)
-                }
-            },
+            OverallState::Gathering { .. } if self.wait == Wait::Try => Instant::NEVER,
+            OverallState::Gathering { since } => {
+                since + self.at_most_half_of_rest(since, self.hold_for)
+            }
             OverallState::Over | OverallState::Waiting { .. } => Instant::NEVER,
             OverallState::Pausing { until, .. } => until,
         };
         Some(due).filter(|due| *due != Instant::NEVER)
+    }
+
+    /// Limits a phase that begins at `since` to half of the remaining time. So the caller spends its last moments in the queue of
+    /// a part, and the error of that part says why it was not granted.
+    fn at_most_half_of_rest(&self, since: Instant, span: Duration) -> Duration {
+        match self.wait {
+            Wait::Until(deadline) => span.min(deadline.duration_since(since) / 2),
+            Wait::Forever | Wait::Try => span,
+        }
     }
 
     fn is_late(&self) -> bool {
@@ -340,11 +346,8 @@ impl AllOrNothing {
             self.end(PartStep::Failed { part });
             return;
         }
-        let until = self.now + self.pause();
-        let until = match self.wait {
-            Wait::Until(deadline) => until.min(deadline),
-            Wait::Forever | Wait::Try => until,
-        };
+        let pause = self.pause();
+        let until = self.now + self.at_most_half_of_rest(self.now, pause);
         self.retreats = self.retreats.saturating_add(1);
         self.hold_for = self.draw_hold();
         let next = if starts_over { 0 } else { part };

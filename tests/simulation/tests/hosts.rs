@@ -1052,6 +1052,30 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     assert!((1..100).contains(&failures), "{failures} failures");
 }
 
+/// Two holders take turns, so that one of the two parts is always held.
+#[test]
+fn a_lock_of_busy_parts_reports_a_holder() {
+    let error_in = |seed| {
+        let world = Hosts::new(3, seed).distant(&[2; 3]);
+        let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+        let mut held = world.run(holder.lock("b").acquire()).unwrap();
+        let clock = world.clone();
+        let _turns = world.spawn(async move {
+            for key in ["a", "b"].iter().cycle() {
+                held = holder.lock(key).acquire().await.unwrap();
+                clock.sleep(Duration::from_millis(300)).await;
+            }
+            drop(held);
+        });
+        let both = MultiRequest::new(["a", "b"].map(|key| waiter.lock(key)));
+        let patience = Duration::from_secs(2) + Duration::from_millis(seed * 7);
+        world.run(both.acquire_within(patience)).unwrap_err()
+    };
+    let is_contended = |error: &_| matches!(error, AcquireError::Contended { .. });
+    let named = (0..100).map(error_in).filter(is_contended).count();
+    assert!(named >= 90, "{named} of 100 errors name a holder");
+}
+
 #[test]
 fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
     let world = Hosts::new(3, 0).distant(&[0, 0, 600]);
