@@ -96,6 +96,7 @@ impl NodeStatus {
         if shared.ended {
             let closed = || Problem::Disconnected("the client is closed".into());
             for node in &mut nodes {
+                node.problem.take_if(|it| *it == Problem::Connecting);
                 node.problem.get_or_insert_with(closed);
             }
         }

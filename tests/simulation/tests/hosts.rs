@@ -1077,6 +1077,17 @@ fn a_lock_of_busy_parts_reports_a_holder() {
 }
 
 #[test]
+fn a_client_that_is_closed_before_it_connects_says_so() {
+    let world = Hosts::new(1, 0).distant(&[100]);
+    let client = world.builder().build().unwrap();
+    let error = world.run(async move {
+        client.close(Duration::ZERO).await;
+        client.ready(INTERVAL).await.unwrap_err().to_string()
+    });
+    assert!(error.ends_with("the client is closed"), "{error}");
+}
+
+#[test]
 fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
     let world = Hosts::new(3, 0).distant(&[0, 0, 600]);
     let client = world.builder().build().unwrap();
