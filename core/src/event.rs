@@ -102,7 +102,7 @@ pub enum AcquireFailure {
         /// How long until a quorum is free, if no lease is renewed. `None` if that is not known, or if a key never expires.
         free_in: Option<Duration>,
     },
-    /// The deadline passed while a quorum could be reached and had not refused.
+    /// The deadline passed before the nodes could show another reason. As far as the client knows, a quorum can be reached.
     Deadline,
     /// Nodes refuse our commands permanently (credentials, permissions, a key of another type), and the remaining nodes are too
     /// few for a quorum. Waiting can't help, so the client reports this at once.

@@ -489,7 +489,8 @@ pub(crate) struct RunArgs {
     ///
     /// 0 is a single try. Any other time includes connecting to the nodes, so a very short one may end before the first try.
     /// The default is 60s: with the default --max-ttl, that is longer than the quarantine of new servers. With --every and no
-    /// --wait, quorlock waits up to half of the interval while another host runs CMD.
+    /// --wait, quorlock waits up to half of the interval while another host runs CMD. With --every or --at-least, silent nodes
+    /// can add up to 2s.
     #[arg(long, short, value_parser = wait)]
     wait: Option<Duration>,
 

@@ -81,7 +81,8 @@ pub enum AcquireError {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// The time to wait is over. The nodes could be reached and did not refuse.
+    /// The time to wait is over, and the client knows no other reason. The lock may be held, or the nodes may have just fallen
+    /// silent: the last request came too late to show that.
     #[error("{refusal}: the time to wait is over")]
     Deadline {
         /// The request and the answers of the nodes.

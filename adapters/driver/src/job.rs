@@ -225,7 +225,8 @@ impl Job {
     }
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
-    /// which does the rest as well.
+    /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
+    /// before it gives up.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
     /// [`wait_while_running`](Self::wait_while_running).
