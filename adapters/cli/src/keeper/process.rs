@@ -199,7 +199,7 @@ impl Supervision {
     fn look_at_children(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
-                Ok(Some((pid, status))) if pid == self.tree.command => {
+                Ok(Some((pid, status))) if self.tree.is_command(pid) => {
                     if status.stopped() {
                         self.tree.state = CommandState::Stopped;
                         self.stop_or_continue_quorlock(Signal::TSTP);

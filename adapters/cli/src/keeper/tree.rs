@@ -88,6 +88,10 @@ impl ProcessTree {
         matches!(self.state, CommandState::Ended(_))
     }
 
+    pub(super) fn is_command(&self, pid: Pid) -> bool {
+        pid == self.command && !self.command_has_ended()
+    }
+
     /// Passes a signal on, except to processes that have left the terminal's job. The `witness` must not get it, or it would
     /// report that the job has got the next one.
     pub(super) fn pass_on(&self, signal: Signal, witness: Option<Pid>) {
@@ -109,7 +113,7 @@ impl ProcessTree {
     /// Passes a signal on to the processes that have left the terminal's job. The terminal does not reach them.
     pub(super) fn signal_outside_job(&self, signal: Signal) {
         for pid in self.outside_job() {
-            if is_for_all_steps(signal) || pid == self.command {
+            if is_for_all_steps(signal) || self.is_command(pid) {
                 let _ = kill_process(pid, signal);
             }
         }

@@ -210,6 +210,29 @@ fn as_the_first_process_it_leaves_no_zombies() {
     assert!(!stats.contains(") Z "), "{stats}");
 }
 
+/// A daemon may run for so long that one of its processes gets the id of the command.
+#[test]
+fn a_later_process_with_the_id_of_the_command_is_not_the_command() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let daemon = r#"while [ -e /proc/$1 ]; do sleep 0.02; done
+        (echo $(($1 - 1)) > /proc/sys/kernel/ns_last_pid; sh -c "sleep 0.1; $2" & echo $(($! - $1)))
+        while [ -e /proc/$1 ]; do sleep 0.02; done; sleep 0.2; echo done"#;
+    for end in ["exit 0", "kill $$"] {
+        let marks = Marks::new();
+        fs::write(marks.path("daemon"), daemon).unwrap();
+        let script = format!("setsid sh daemon $$ '{end}' & exit 3");
+        let plain = run_on(&fleet.urls(), &["key", "--", "sh", "-c", &script]);
+        let Some(mut command) = in_namespace(&["--mount-proc"], &plain) else {
+            return;
+        };
+        command.current_dir(marks.directory());
+        let outcome = Running::start(command).finish();
+        let result = (outcome.code(), outcome.stdout.as_str());
+        assert_eq!(result, (3, "0\ndone\n"), "{end}: {}", outcome.stderr);
+    }
+}
+
 #[test]
 fn a_command_that_is_stopped_is_killed_in_time_too() {
     let _turn = turn::take();
