@@ -150,10 +150,11 @@ impl ProcessTree {
             None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
+            None => signal_with_groups(&descendants(), signal),
             Some(_) if !ADOPTS => self.signal_command(signal),
             job => {
                 for pid in descendants_through(|child| Some(child) != witness) {
-                    if job.is_none() || getpgid(Some(pid)).ok() == job {
+                    if getpgid(Some(pid)).ok() == job {
                         let _ = kill_process(pid, signal);
                     }
                 }
@@ -187,19 +188,35 @@ fn is_for_all_steps(signal: Signal) -> bool {
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
 }
 
-/// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.
-pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
+/// Signals each of these processes once. A signal to a whole group also reaches the processes that have started meanwhile.
+fn signal_with_groups(all: &[Pid], signal: Signal) {
+    let groups = signal_groups(all, None, signal);
+    for &pid in all {
+        if getpgid(Some(pid)).is_ok_and(|group| !groups.contains(&group.as_raw_pid())) {
+            let _ = kill_process(pid, signal);
+        }
+    }
+}
+
+/// Signals the groups of these processes, except our own group and the `shared` one. Returns the groups that it has signalled.
+fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
     let [own, _] = own_group_and_session();
-    // killing whole groups takes one call for each
     let groups: BTreeSet<RawPid> = all
         .iter()
         .filter_map(|pid| getpgid(Some(*pid)).ok())
         .filter(|group| ![own, shared].contains(&Some(*group)))
         .map(Pid::as_raw_pid)
         .collect();
-    for group in groups.into_iter().filter_map(Pid::from_raw) {
-        let _ = kill_process_group(group, Signal::KILL);
+    for group in groups.iter().copied().filter_map(Pid::from_raw) {
+        let _ = kill_process_group(group, signal);
     }
+    groups
+}
+
+/// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.
+pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
+    // killing whole groups takes one call for each
+    signal_groups(&all, shared, Signal::KILL);
     let mut unkillable = None;
     for pid in all {
         if kill_process(pid, Signal::KILL) == Err(Errno::PERM) {

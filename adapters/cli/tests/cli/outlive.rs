@@ -10,8 +10,8 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::{
-    Marks, Running, assert_empty, lives, pttl, run_on, run_script, through, wait_for_death,
-    wait_until,
+    Marks, Running, assert_empty, lives, preload, pttl, run_on, run_script, state, through,
+    wait_for_death, wait_until,
 };
 
 #[test]
@@ -39,6 +39,39 @@ fn the_whole_group_gets_the_signal() {
     running.signal(Signal::TERM);
     wait_for_death(grandchild);
     assert_eq!(running.finish().code(), 143);
+}
+
+/// Each step starts the next one and ends, so a list of the processes is soon out of date.
+#[test]
+fn a_signal_reaches_a_chain_of_short_steps_that_the_command_has_left() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    // pauses after a process has listed its own children, as on a busy machine
+    let pause = r#"#define _GNU_SOURCE
+        #include <dirent.h>
+        #include <dlfcn.h>
+        #include <stdio.h>
+        #include <unistd.h>
+        int closedir(DIR *it) {
+            char own[16];
+            sprintf(own, "%d", getpid());
+            if (!faccessat(dirfd(it), own, F_OK, 0)) usleep(50000);
+            return ((int (*)(DIR *))dlsym(RTLD_NEXT, "closedir"))(it);
+        }"#;
+    let step = "[ $1 -lt 500 ] || exec touch missed; sleep 0.01; sh step $(($1 + 1)) &";
+    fs::write(marks.path("step"), step).unwrap();
+    let script = "sh step 0; echo $$ > part; mv part pid";
+    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    command.env("LD_PRELOAD", preload(&marks, pause));
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    let pid = marks.pid("pid");
+    wait_until("the keeper to see the end", || {
+        (state(pid) == 'X').then_some(())
+    });
+    running.signal(Signal::TERM);
+    assert_eq!(running.finish().code(), 0);
+    assert!(!marks.path("missed").exists());
 }
 
 #[test]
