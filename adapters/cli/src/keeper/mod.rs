@@ -148,9 +148,12 @@ impl Keeper {
         let keeper = self.pid;
         move || {
             let mut processes = tree::descendants_through(|child| Some(child) == keeper);
+            // if the keeper has died, another process may have its id
+            let found = keeper.filter(|pid| processes.contains(pid));
             processes.retain(|pid| Some(*pid) != keeper);
             // a child that the keeper has just started is still in the keeper's group
             tree::kill_all(processes, keeper);
+            found.into_iter().for_each(tree::kill_children);
         }
     }
 

@@ -226,6 +226,14 @@ pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
     unkillable
 }
 
+/// Kills the children of a process, the newest first. A keeper that does not run collects zombies. A [`walk`] through all of them
+/// takes so long that a short process has started the next one before it is killed.
+pub(super) fn kill_children(of: Pid) {
+    for pid in children(of).into_iter().rev() {
+        let _ = kill_process(pid, Signal::KILL);
+    }
+}
+
 /// All descendants of this process, parents first. Processes that start or end during the call may be missing.
 pub(super) fn descendants() -> Vec<Pid> {
     descendants_through(|_| true)

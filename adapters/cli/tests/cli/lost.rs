@@ -142,6 +142,35 @@ fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
     kill_process(orphan, Signal::KILL).unwrap();
 }
 
+/// Each step starts the next one in a new session, and ends. The keeper can't wait for them, so they stay as zombies.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_chain_of_short_steps_is_dead_in_time_while_a_debugger_holds_the_keeper() {
+    use nix::sys::{ptrace, wait::waitpid};
+
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let step = "echo > alive; [ $1 -lt 4000 ] || exit; setsid sh step $(($1 + 1)) &";
+    std::fs::write(marks.path("step"), step).unwrap();
+    let script = "sh step 0; echo $PPID > part; mv part pid";
+    let (running, keeper) = start(&fleet, &marks, "4s", "0s", script);
+    let keeper = nix::unistd::Pid::from_raw(keeper.as_raw_pid());
+    if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
+        return println!("LEFT OUT: this user may not trace a process: {error}");
+    }
+    let lease = fresh_lease(&fleet, "key", Duration::from_secs(4));
+    ptrace::interrupt(keeper).unwrap();
+    waitpid(keeper, None).unwrap();
+    fleet[0].pause();
+    thread::sleep(lease.valid_until.saturating_duration_since(Instant::now()));
+    std::fs::remove_file(marks.path("alive")).unwrap();
+    thread::sleep(Duration::from_millis(200));
+    let has_outlived = marks.path("alive").exists();
+    ptrace::detach(keeper, None).unwrap();
+    assert!(!has_outlived);
+    assert_eq!(running.finish().code(), 74);
+}
+
 /// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
 #[test]
 fn a_command_with_many_processes_is_killed_earlier() {
