@@ -14,6 +14,7 @@
 )]
 
 mod alone;
+mod bursts;
 mod commands;
 mod contended;
 mod counts;
@@ -43,7 +44,7 @@ struct Arguments {
     /// What to measure; everything if nothing is named.
     #[arg(value_enum)]
     questions: Vec<Question>,
-    /// Takes half a minute: fewer rounds, fewer combinations, Redis 7 only. `counts` and `held` must be named.
+    /// Takes half a minute: fewer rounds, fewer combinations, Redis 7 only. `bursts`, `counts` and `held` must be named.
     #[arg(long)]
     short: bool,
     /// Writes what it prints into RESULTS.md.
@@ -69,6 +70,7 @@ struct Arguments {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Question {
     Alone,
+    Bursts,
     Contended,
     Counts,
     Free,
@@ -127,7 +129,12 @@ fn main() -> ExitCode {
     } else {
         (&LONG, &[Make::Redis7, Make::Redis8, Make::Valkey9][..])
     };
-    let takes_long = |question| matches!(question, Question::Counts | Question::Held);
+    let takes_long = |question| {
+        matches!(
+            question,
+            Question::Bursts | Question::Counts | Question::Held
+        )
+    };
     let wanted = |question| match &arguments.questions[..] {
         [] => !(arguments.short && takes_long(question)),
         named => named.contains(&question),
@@ -182,6 +189,9 @@ fn main() -> ExitCode {
         }
         if wanted(Question::Contended) {
             say(contended::measure(&fleet, effort));
+        }
+        if wanted(Question::Bursts) {
+            say(bursts::measure(&fleet));
         }
         if wanted(Question::Held) {
             say(held::measure(&fleet));
