@@ -42,6 +42,10 @@ const SCRATCH: usize = 16 * 1024;
 /// The most events in one turn. The task wakes their waiters before it takes more events.
 const EVENTS: usize = 128;
 
+/// If events have been left over for this long, a turn takes all of them. The core returns its bytes only after its events, so
+/// renewals wait meanwhile.
+const CATCH_UP: Duration = Duration::from_millis(10);
+
 /// The client is quiet if a turn wakes at most this many callers. A handover wakes two.
 const FEW: usize = 2;
 
@@ -63,6 +67,8 @@ pub(crate) struct Driver {
     /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
     /// before this time can be read now.
     looked_at: Instant,
+    /// Since when each turn has left events in the core.
+    behind_since: Option<Instant>,
     /// The report of the core, once it is closed.
     closed: Option<Closed>,
     /// Empty between two turns; kept to reuse its memory.
@@ -114,6 +120,7 @@ impl Driver {
             alarm: None,
             deadline: None,
             looked_at: Instant::ORIGIN,
+            behind_since: None,
             closed: None,
             effects: Effects::default(),
             gathered: false,
@@ -133,7 +140,7 @@ impl Driver {
         let mut effects = mem::take(&mut self.effects);
         let now = self.consult(&mut connections, last, &mut effects);
         // the core has more events or bytes, or a new connection must be polled
-        let mut unfinished = effects.events.len() == EVENTS || !effects.connections.is_empty();
+        let mut unfinished = self.behind_since.is_some() || !effects.connections.is_empty();
         for (output, address) in effects.connections.drain(..) {
             self.change(&mut connections, &output, address);
         }
@@ -198,6 +205,7 @@ impl Driver {
         if shared.core.poll_timeout().is_some_and(due) {
             shared.core.handle_timeout(now);
         }
+        let behind_since = self.behind_since.take();
         let until = loop {
             let output = shared.core.poll();
             match output {
@@ -217,7 +225,10 @@ impl Driver {
                     let state = shared.deliver(now, &event, &self.client.outcomes, wakers);
                     self.report(&mut shared, &event, state.as_deref(), &mut effects.readers);
                     effects.events.push((event, state));
-                    if effects.events.len() == EVENTS {
+                    if effects.events.len() == EVENTS
+                        && behind_since.is_none_or(|at| now < at + CATCH_UP)
+                    {
+                        self.behind_since = behind_since.or(Some(now));
                         break self.deadline;
                     }
                 }
@@ -307,6 +318,7 @@ impl Driver {
                 self.client.changes.change(|it| it.nodes += 1);
             }
         }
+        effects.events.shrink_to(EVENTS);
     }
 
     /// Makes the next turn read from every socket.
