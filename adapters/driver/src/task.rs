@@ -200,8 +200,10 @@ impl Driver {
             }
         }
         let read = connections.iter().all(Transport::is_read);
+        // While the core has events or commands, it names `now` as its timeout. Then the deadline of the last turn must count.
+        let is_looked_at = |at| self.deadline.map_or(at, |it| it.min(at)) <= self.looked_at;
         // Timeouts must also count if a node sends without end.
-        let due = |at| at <= now && (last || read && at <= self.looked_at);
+        let due = |at| at <= now && (last || read && is_looked_at(at));
         if shared.core.poll_timeout().is_some_and(due) {
             shared.core.handle_timeout(now);
         }

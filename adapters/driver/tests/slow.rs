@@ -181,3 +181,14 @@ fn many_events_hold_up_neither_tries_nor_renewals() {
     let failed = results.iter().filter(|it| it.is_err()).count();
     assert_eq!((failed, guard.is_held()), (0, true));
 }
+
+#[test]
+fn a_request_before_each_poll_does_not_hold_up_renewals() {
+    let (world, client, guard) = World::start(Duration::from_secs(2));
+    let mut callers = tries(&client, 60);
+    for caller in &mut callers {
+        assert!(poll(caller).is_pending());
+        world.step(BLOCKED);
+        assert!(guard.is_held());
+    }
+}
