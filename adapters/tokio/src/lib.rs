@@ -42,8 +42,11 @@ impl TokioRuntime {
         // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
         let thread = thread::Builder::new().name("quorlock".to_owned());
         let thread = thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
+        // By default, a busy runtime polls its sockets only after 61 tasks, and says until then that they are empty.
+        // An interval of 1 would cost an idle client one more system call for each reply.
+        let new = runtime::Builder::new_current_thread;
         // with its feature `signal`, tokio may panic here instead of failing
-        let built = catch_unwind(|| runtime::Builder::new_current_thread().enable_all().build());
+        let built = catch_unwind(|| new().event_interval(2).enable_all().build());
         let runtime = built.map_err(|_| io::Error::other("no file descriptor is left"))??;
         let handle = runtime.handle().clone();
         let thread = Some((thread.thread().id(), Arc::new(sender)));
