@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, RawPid, Signal, WaitStatus, getpgid, getpgrp, getpid, getsid, kill_process,
+    Pid, RawPid, Signal, WaitStatus, getpgid, getpgrp, getpid, getppid, getsid, kill_process,
     kill_process_group,
 };
 
@@ -198,13 +198,15 @@ fn signal_with_groups(all: &[Pid], signal: Signal) {
     }
 }
 
-/// Signals the groups of these processes, except our own group and the `shared` one. Returns the groups that it has signalled.
+/// Signals the groups of these processes, and returns these groups. Spares our own group, our parent's and the `shared` one: a step
+/// may have joined them, but they also have `quorlock` or its caller.
 fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
     let [own, _] = own_group_and_session();
+    let [_, of_parent, _] = getppid().and_then(numbers).unwrap_or_default();
     let groups: BTreeSet<RawPid> = all
         .iter()
         .filter_map(|pid| getpgid(Some(*pid)).ok())
-        .filter(|group| ![own, shared].contains(&Some(*group)))
+        .filter(|group| ![own, of_parent, shared].contains(&Some(*group)))
         .map(Pid::as_raw_pid)
         .collect();
     for group in groups.iter().copied().filter_map(Pid::from_raw) {

@@ -2,12 +2,13 @@
 
 use core::time::Duration;
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::thread;
 
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpgid, kill_process};
 
 use super::support::{
     Marks, Running, assert_empty, lives, preload, pttl, run_on, run_script, state, through,
@@ -72,6 +73,35 @@ fn a_signal_reaches_a_chain_of_short_steps_that_the_command_has_left() {
     running.signal(Signal::TERM);
     assert_eq!(running.finish().code(), 0);
     assert!(!marks.path("missed").exists());
+}
+
+/// The group of `quorlock` also has its caller, and the other parts of a pipeline.
+#[test]
+fn a_step_that_has_joined_the_group_of_quorlock_gets_the_signal_alone() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let mut sleep = Command::new("sleep");
+    sleep.arg("60").process_group(0);
+    let neighbour = Running::start(sleep);
+    let group = neighbour.pid();
+    let join = format!(
+        "#include <unistd.h>
+        __attribute__((constructor)) void join(void) {{ setpgid(0, {group}); }}"
+    );
+    let script =
+        "LD_PRELOAD=$JOIN sleep 60 & echo $! > part; mv part step; echo $$ > part; mv part pid";
+    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    command.env("JOIN", preload(&marks, &join));
+    command.current_dir(marks.directory());
+    command.process_group(group.as_raw_pid());
+    let running = Running::start(command);
+    let (pid, step) = (marks.pid("pid"), marks.pid("step"));
+    wait_until("the step to be left in the group", || {
+        (state(pid) == 'X' && getpgid(Some(step)) == Ok(group)).then_some(())
+    });
+    running.signal(Signal::TERM);
+    running.finish();
+    assert!(!lives(step) && lives(group));
 }
 
 #[test]
