@@ -201,7 +201,9 @@ impl Driver {
         }
         let read = connections.iter().all(Transport::is_read);
         // While the core has events or commands, it names `now` as its timeout. Then the deadline of the last turn must count.
-        let is_looked_at = |at| self.deadline.map_or(at, |it| it.min(at)) <= self.looked_at;
+        // A turn that has left events has no new deadline. The old one says nothing about replies that have arrived since.
+        let deadline = self.deadline.filter(|_| self.behind_since.is_none());
+        let is_looked_at = |at| deadline.map_or(at, |it| it.min(at)) <= self.looked_at;
         // Timeouts must also count if a node sends without end.
         let due = |at| at <= now && (last || read && is_looked_at(at));
         if shared.core.poll_timeout().is_some_and(due) {

@@ -1,4 +1,4 @@
-//! A client whose task runs seldom or is interrupted does not blame its node. The node is healthy, and the clock is simulated.
+//! A client whose task runs seldom keeps its locks, and does not blame its node. The node is healthy, and the clock is simulated.
 #![allow(missing_docs, clippy::unwrap_used, reason = "tests")]
 
 use core::fmt;
@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::task::Wake;
 use std::time::Instant;
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -21,6 +22,9 @@ const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// How long other tasks block the thread between two polls of the client's task.
 const BLOCKED: Duration = Duration::from_millis(100);
 
+/// Longer than a node may be silent, and shorter than a round.
+const STOPPED: Duration = Duration::from_millis(1_200);
+
 /// A runtime with one node in memory. It wakes no task: the tests poll them.
 #[derive(Clone)]
 struct World(Arc<Mutex<State>>);
@@ -29,6 +33,11 @@ struct State {
     now: Instant,
     node: MemoryNode,
     task: Option<Task>,
+    /// A firewall drops all bytes of the first connection.
+    is_cut: bool,
+    connections: usize,
+    /// The runtime has not polled its sockets and timers since this time.
+    busy_since: Option<Instant>,
 }
 
 impl State {
@@ -46,6 +55,9 @@ impl World {
             now: Instant::now(),
             node: MemoryNode::new(ServerConfig::default(), begin),
             task: None,
+            is_cut: false,
+            connections: 0,
+            busy_since: None,
         })));
         let runtime = world.clone();
         let builder = Builder::new(move || Ok(Arc::new(runtime)));
@@ -95,7 +107,9 @@ impl fmt::Debug for World {
 #[async_trait::async_trait]
 impl Runtime for World {
     async fn connect_tcp(&self, _: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        self.with(|it| it.connections += 1);
         Ok(Box::new(Socket {
+            is_first: self.with(|it| it.connections == 1),
             world: self.clone(),
             connection: self.with(|it| it.node.connect().unwrap()),
             replies: VecDeque::new(),
@@ -125,7 +139,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        if self.0.with(|it| it.now) < self.1 {
+        if self.0.with(|it| it.busy_since.unwrap_or(it.now)) < self.1 {
             return Poll::Pending;
         }
         Poll::Ready(())
@@ -139,6 +153,7 @@ impl Timer for Sleep {
 }
 
 struct Socket {
+    is_first: bool,
     world: World,
     connection: MemoryConnection,
     /// Each byte, with the time when it arrives.
@@ -148,6 +163,7 @@ struct Socket {
 impl Stream for Socket {
     fn poll_read(&mut self, _: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let now = self.world.now();
+        let now = self.world.with(|it| it.busy_since).unwrap_or(now);
         let arrived = self.replies.partition_point(|(at, _)| *at <= now);
         let len = arrived.min(buffer.len());
         for (place, (_, byte)) in buffer.iter_mut().zip(self.replies.drain(..len)) {
@@ -161,7 +177,9 @@ impl Stream for Socket {
 
     fn poll_write(&mut self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let at = self.world.now() + ROUND_TRIP;
-        self.connection.send(bytes);
+        if !(self.is_first && self.world.with(|it| it.is_cut)) {
+            self.connection.send(bytes);
+        }
         let replies = self.connection.receive();
         self.replies.extend(replies.iter().map(|byte| (at, *byte)));
         Poll::Ready(Ok(bytes.len()))
@@ -191,4 +209,44 @@ fn a_request_before_each_poll_does_not_hold_up_renewals() {
         world.step(BLOCKED);
         assert!(guard.is_held());
     }
+}
+
+/// Holds up the client's task, as a slow log does.
+impl Wake for World {
+    fn wake(self: Arc<Self>) {
+        self.with(|it| it.advance(Duration::from_millis(150)));
+    }
+}
+
+#[test]
+fn slow_turns_do_not_hide_a_dead_connection() {
+    let (world, client, guard) = World::start(Duration::from_secs(6));
+    let slow = Waker::from(Arc::new(world.clone()));
+    world.with(|it| it.is_cut = true);
+    for _ in 0..20 {
+        let patience = Duration::from_millis(300);
+        let mut caller = client.lock("held").acquire_within(patience).boxed();
+        let mut cx = Context::from_waker(&slow);
+        assert!(caller.poll_unpin(&mut cx).is_pending());
+        (0..50).for_each(|_| world.step(Duration::from_millis(10)));
+    }
+    assert!(guard.is_held(), "{:?}", client.nodes());
+}
+
+/// The timer ends more waits than one turn takes. Their callers then block the thread, and a reply arrives meanwhile.
+#[test]
+fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
+    let (world, client, _guard) = World::start(Duration::from_secs(10));
+    let wait = |_| client.lock("held").acquire_within(BLOCKED).boxed();
+    let mut waiters: Vec<_> = (0..200).map(wait).collect();
+    assert!(waiters.iter_mut().all(|it| poll(it).is_pending()));
+    (0..199).for_each(|_| world.step(ROUND_TRIP / 2));
+    let mut caller = tries(&client, 1).remove(0);
+    assert!(poll(&mut caller).is_pending());
+    // the timer fires a little late, and the reply has not arrived yet
+    world.step(ROUND_TRIP * 3 / 4);
+    world.with(|it| it.busy_since = Some(it.now));
+    world.step(STOPPED);
+    world.step(Duration::ZERO);
+    assert_eq!(client.nodes().remove(0).problem, None);
 }
