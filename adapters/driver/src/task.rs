@@ -43,7 +43,7 @@ const SCRATCH: usize = 16 * 1024;
 const EVENTS: usize = 128;
 
 /// If events have been left over for this long, a turn takes all of them. The core returns its bytes only after its events, so
-/// renewals wait meanwhile.
+/// renewals wait meanwhile. And if a timeout is this late, renewals do not wait for it.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
 /// The client is quiet if a turn wakes at most this many callers. A handover wakes two.
@@ -208,6 +208,9 @@ impl Driver {
         let due = |at| at <= now && (last || read && is_looked_at(at));
         if shared.core.poll_timeout().is_some_and(due) {
             shared.core.handle_timeout(now);
+        } else if self.deadline.is_some_and(|at| at + CATCH_UP <= now) {
+            // Timeouts wait for the timer or the last turn, which may take seconds. Renewals depend on no reply.
+            shared.core.handle_renewals(now);
         }
         let behind_since = self.behind_since.take();
         let until = loop {

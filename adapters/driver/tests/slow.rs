@@ -201,6 +201,15 @@ fn many_events_hold_up_neither_tries_nor_renewals() {
 }
 
 #[test]
+fn a_task_that_never_sleeps_renews_in_time() {
+    let (world, client, guard) = World::start(Duration::from_secs(3));
+    // each poll leaves events or fills the output buffer
+    let results = world.finish(tries(&client, 20_000), 2 * BLOCKED);
+    let failed = results.iter().filter(|it| it.is_err()).count();
+    assert_eq!((failed, guard.is_held()), (0, true));
+}
+
+#[test]
 fn a_request_before_each_poll_does_not_hold_up_renewals() {
     let (world, client, guard) = World::start(Duration::from_secs(2));
     let mut callers = tries(&client, 60);

@@ -276,6 +276,12 @@ impl CoreClient {
         }
     }
 
+    /// Handles only the held locks that are due at `now`: renews them, or reports that they have expired. Unlike
+    /// [`handle_timeout`](Self::handle_timeout), this does no harm while replies lie unread.
+    pub fn handle_renewals(&mut self, now: Instant) {
+        self.locks.handle_renewals(now);
+    }
+
     /// Handles everything that is due at `now`. Afterwards [`poll_timeout`](Self::poll_timeout) is later than `now`, or there is
     /// something to poll.
     pub fn handle_timeout(&mut self, now: Instant) {

@@ -19,6 +19,8 @@ mod table;
 mod waiters;
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::iter;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -427,10 +429,7 @@ impl Locks {
             }
         }
         while let Some(id) = self.table.entries.pop_due(now) {
-            if self.holding(id, Lease::expire).is_some() {
-                let locks = self.table.entries.len();
-                self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks));
-            } else {
+            if !self.renew_or_expire(id) {
                 self.acquiring(id, Acquisition::on_timeout);
             }
         }
@@ -440,6 +439,26 @@ impl Locks {
             self.cx.on_release_timeout(id);
         }
         self.try_close();
+    }
+
+    /// Handles only the held locks that are due at `now`.
+    pub(crate) fn handle_renewals(&mut self, now: Instant) {
+        let now = self.advance(now);
+        // an acquisition gets its timer back, so it would be due again and again
+        let due: Vec<_> = iter::from_fn(|| self.table.entries.pop_due(now)).collect();
+        for id in due {
+            self.renew_or_expire(id);
+        }
+    }
+
+    /// The timer of a lock is due. Returns false if the lock was not held.
+    fn renew_or_expire(&mut self, id: Id) -> bool {
+        let was_held = self.holding(id, Lease::expire).is_some();
+        if was_held {
+            let locks = self.table.entries.len();
+            self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks));
+        }
+        was_held
     }
 
     /// Returns what to do next. [`NextStep::Sleep`] comes last, when there is nothing else to do.

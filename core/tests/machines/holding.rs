@@ -1026,6 +1026,26 @@ fn a_renewal_is_repeated_where_it_has_failed_only() {
 }
 
 #[test]
+fn renewals_alone_leave_the_timeout_of_a_round_for_later() {
+    let mut wire = Wire::ready(config(1));
+    let request = |key: &'static str, ttl| AcquireRequest {
+        wait: Wait::Try,
+        ..AcquireRequest::new(key, Ttl::from_millis(ttl))
+    };
+    wire.client.acquire(wire.now, request("held", 900)).unwrap();
+    wire.sent();
+    wire.receive("*3\r\n:1\r\n:0\r\n:0\r\n");
+    wire.client.acquire(wire.now, request("new", 400)).unwrap();
+    wire.sent();
+    wire.events();
+    wire.client.handle_renewals(at(400));
+    assert!(wire.sent().contains("held"), "the renewal was sent");
+    assert_eq!(wire.events(), []);
+    wire.to(at(400));
+    assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
+}
+
+#[test]
 fn a_server_that_stands_still_renews_when_it_goes_on() {
     let mut wire = Wire::ready(config(1));
     let request = AcquireRequest {
