@@ -46,6 +46,9 @@ const EVENTS: usize = 128;
 /// renewals wait meanwhile. And if a timeout is this late, renewals do not wait for it.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
+/// The task gathers no requests if its last turn is this long ago.
+const LONG_PAUSE: Duration = Duration::from_millis(100);
+
 /// The client is quiet if a turn wakes at most this many callers. A handover wakes two.
 const FEW: usize = 2;
 
@@ -67,6 +70,8 @@ pub(crate) struct Driver {
     /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
     /// before this time can be read now.
     looked_at: Instant,
+    /// The time of the last turn.
+    turned_at: Instant,
     /// Since when each turn has left events in the core.
     behind_since: Option<Instant>,
     /// The report of the core, once it is closed.
@@ -120,6 +125,7 @@ impl Driver {
             alarm: None,
             deadline: None,
             looked_at: Instant::ORIGIN,
+            turned_at: Instant::ORIGIN,
             behind_since: None,
             closed: None,
             effects: Effects::default(),
@@ -155,6 +161,7 @@ impl Driver {
         self.gathered = effects.callers() > 0;
         self.tell(&mut effects, now);
         self.effects = effects;
+        self.turned_at = now;
         // a node that has sent results for many callers needs no pause
         unfinished |= rests && self.gathered;
         !unfinished && self.closed.is_none() && self.sleep(cx, rests).is_pending()
@@ -380,7 +387,8 @@ impl Future for Driver {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         // Other tasks may be about to make requests. If they run first, one write to each node carries all of them.
-        if !this.gathered && !this.is_quiet {
+        // After a long pause they have had their time, and the next poll may be as far away.
+        if !this.gathered && !this.is_quiet && this.client.now() < this.turned_at + LONG_PAUSE {
             this.gathered = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -210,6 +210,17 @@ fn a_task_that_never_sleeps_renews_in_time() {
 }
 
 #[test]
+fn a_task_that_runs_seldom_does_not_wait_for_more_requests() {
+    let (world, client, guard) = World::start(Duration::from_secs(3));
+    // after results for many callers, the task expects many requests
+    let _guards = world.finish(tries(&client, 10), ROUND_TRIP);
+    for _ in 0..20 {
+        world.step(6 * BLOCKED);
+        assert!(guard.is_held());
+    }
+}
+
+#[test]
 fn a_request_before_each_poll_does_not_hold_up_renewals() {
     let (world, client, guard) = World::start(Duration::from_secs(2));
     let mut callers = tries(&client, 60);
