@@ -208,10 +208,11 @@ impl CoreClient {
         self.locks.is_queued(lock)
     }
 
-    /// See [`Locks::is_granted`].
+    /// Whether a lock was granted and the caller has not ended it since. It may be lost. If you end a lock or close the client
+    /// before you have polled its `Acquired`, that event still comes, and this returns false.
     #[must_use]
     pub fn is_granted(&self, lock: LockId) -> bool {
-        self.locks.is_granted(lock)
+        self.locks.table.is_granted(lock.0)
     }
 
     /// See [`Locks::holds_any`].
@@ -277,7 +278,8 @@ impl CoreClient {
     }
 
     /// Handles only the held locks that are due at `now`: renews them, or reports that they have expired. Unlike
-    /// [`handle_timeout`](Self::handle_timeout), this does no harm while replies lie unread.
+    /// [`handle_timeout`](Self::handle_timeout), this does no harm while replies lie unread. A loop that reads all input
+    /// before it handles timeouts can call this meanwhile, so that a flood of input costs no lease. Other loops do not need it.
     pub fn handle_renewals(&mut self, now: Instant) {
         self.locks.handle_renewals(now);
     }

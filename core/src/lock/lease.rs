@@ -449,6 +449,14 @@ impl Lease {
         self.settle_renewal(cx);
     }
 
+    /// The timer of the lease is due: it has expired, or needs a renewal. `locks` is the number of locks in the client.
+    pub(crate) fn on_timeout(&mut self, cx: &mut Context, locks: usize) {
+        self.expire(cx);
+        if self.is_held {
+            self.renew_in_turn(cx, locks);
+        }
+    }
+
     /// Renews the lease and returns true, if the nodes have room for another renewal. Otherwise the lease waits, and each answer
     /// lets the most urgent lease go on. `locks` is the number of locks in the client.
     pub(crate) fn renew_in_turn(&mut self, cx: &mut Context, locks: usize) -> bool {

@@ -429,7 +429,9 @@ impl Locks {
             }
         }
         while let Some(id) = self.table.entries.pop_due(now) {
-            if !self.renew_or_expire(id) {
+            let locks = self.table.entries.len();
+            let held = self.holding(id, |lease, cx| lease.on_timeout(cx, locks));
+            if held.is_none() {
                 self.acquiring(id, Acquisition::on_timeout);
             }
         }
@@ -444,21 +446,12 @@ impl Locks {
     /// Handles only the held locks that are due at `now`.
     pub(crate) fn handle_renewals(&mut self, now: Instant) {
         let now = self.advance(now);
-        // an acquisition gets its timer back, so it would be due again and again
+        // Collect them first: an acquisition gets its timer back below, so it would be due again at once.
         let due: Vec<_> = iter::from_fn(|| self.table.entries.pop_due(now)).collect();
+        let locks = self.table.entries.len();
         for id in due {
-            self.renew_or_expire(id);
+            self.holding(id, |lease, cx| lease.on_timeout(cx, locks));
         }
-    }
-
-    /// The timer of a lock is due. Returns false if the lock was not held.
-    fn renew_or_expire(&mut self, id: Id) -> bool {
-        let was_held = self.holding(id, Lease::expire).is_some();
-        if was_held {
-            let locks = self.table.entries.len();
-            self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks));
-        }
-        was_held
     }
 
     /// Returns what to do next. [`NextStep::Sleep`] comes last, when there is nothing else to do.
@@ -500,13 +493,6 @@ impl Locks {
     pub fn is_queued(&self, lock: LockId) -> bool {
         let lock = self.table.get(lock.0).acquisition;
         lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
-    }
-
-    /// Whether a lock was granted and the caller has not ended it since. It may be lost. If you end a lock or close the client
-    /// before you have polled its `Acquired`, that event still comes, and this returns false.
-    #[must_use]
-    pub fn is_granted(&self, lock: LockId) -> bool {
-        self.table.get(lock.0).lease.is_some()
     }
 
     /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, nor a single try or an adoption

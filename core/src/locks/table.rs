@@ -214,6 +214,11 @@ impl Table {
         }
     }
 
+    /// Whether a lock is held or lost.
+    pub(crate) fn is_granted(&self, id: Id) -> bool {
+        self.get(id).lease.is_some()
+    }
+
     /// Whether any lock is held.
     pub(crate) fn holds_lock(&self) -> bool {
         let mut stages = self.entries.values().map(|entry| &entry.stage);
