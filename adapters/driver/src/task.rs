@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. It
-//! reads everything that has arrived before it lets a command time out.
+//! reads everything that has arrived before it lets a command time out. Renewals do not wait for that.
 
 use core::convert::Infallible;
 use core::future::Future;
@@ -39,11 +39,12 @@ const TURNS: usize = 16;
 /// The size of the buffer through which all sockets are read.
 const SCRATCH: usize = 16 * 1024;
 
-/// The most events in one turn. The task wakes their waiters before it takes more events.
+/// The most events in one turn, unless the task must [catch up](CATCH_UP). The task wakes their waiters before it takes
+/// more events.
 const EVENTS: usize = 128;
 
-/// If events have been left over for this long, a turn takes all of them. The core returns its bytes only after its events, so
-/// renewals wait meanwhile. And if a timeout is this late, renewals do not wait for it.
+/// How long a busy task may put off renewals. After this time, it starts those that are due. It also takes all events in one turn,
+/// because the core returns its bytes only after its events.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
 /// The task gathers no requests if its last turn is this long ago.

@@ -231,6 +231,19 @@ fn a_request_before_each_poll_does_not_hold_up_renewals() {
     }
 }
 
+#[test]
+fn a_result_in_each_poll_does_not_hold_up_timeouts() {
+    let (world, client, _guard) = World::start(Duration::from_secs(10));
+    let mut waiter = client.lock("held").acquire_within(2 * BLOCKED).boxed();
+    assert!(poll(&mut waiter).is_pending());
+    let mut callers = tries(&client, 6);
+    for caller in &mut callers {
+        assert!(poll(caller).is_pending());
+        world.step(BLOCKED);
+    }
+    assert!(matches!(poll(&mut waiter), Poll::Ready(Err(_))));
+}
+
 /// Holds up the client's task, as a slow log does.
 impl Wake for World {
     fn wake(self: Arc<Self>) {

@@ -278,8 +278,8 @@ impl CoreClient {
     }
 
     /// Handles only the held locks that are due at `now`: renews them, or reports that they have expired. Unlike
-    /// [`handle_timeout`](Self::handle_timeout), this does no harm while replies lie unread. A loop that reads all input
-    /// before it handles timeouts can call this meanwhile, so that a flood of input costs no lease. Other loops do not need it.
+    /// [`handle_timeout`](Self::handle_timeout), this does no harm while replies lie unread. If your loop reads all input
+    /// before it handles timeouts, call this meanwhile, so that much input does not delay renewals. Other loops do not need it.
     pub fn handle_renewals(&mut self, now: Instant) {
         self.locks.handle_renewals(now);
     }

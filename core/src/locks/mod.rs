@@ -446,7 +446,7 @@ impl Locks {
     /// Handles only the held locks that are due at `now`.
     pub(crate) fn handle_renewals(&mut self, now: Instant) {
         let now = self.advance(now);
-        // Collect them first: an acquisition gets its timer back below, so it would be due again at once.
+        // Collect them first: `holding` sets the timer of an acquisition again, and it would be due at once.
         let due: Vec<_> = iter::from_fn(|| self.table.entries.pop_due(now)).collect();
         let locks = self.table.entries.len();
         for id in due {
