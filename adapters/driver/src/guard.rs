@@ -223,21 +223,25 @@ impl Guard {
         }
     }
 
-    /// Whether the lock is held now, as far as the client knows.
+    /// Whether the lock is held now, as far as the client knows. Once this is false, it stays false.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        let now = self.handle.state.now();
-        self.state.read(|progress| progress.lost(now).is_none())
+        !self.remaining().is_zero()
     }
 
     /// How long the lock is still held if it is not renewed. Zero if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         let now = self.handle.state.now();
-        self.state.read(|progress| match progress.lost(now) {
-            None => progress.valid_until.duration_since(now),
-            Some(_) => Duration::ZERO,
-        })
+        let (ended, valid_until) = self.state.read(|it| (it.ended, it.valid_until));
+        if ended.is_some() {
+            return Duration::ZERO;
+        }
+        if valid_until <= now {
+            // once the holder has seen the loss, a late renewal must not undo it
+            self.state.end_and_wake(LostCause::Expired);
+        }
+        valid_until.duration_since(now)
     }
 
     /// The end of validity. A renewal moves it forward, and a suspend of the machine moves it back.

@@ -283,3 +283,21 @@ fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
     world.step(Duration::ZERO);
     assert_eq!(client.nodes().remove(0).problem, None);
 }
+
+#[test]
+fn a_late_renewal_does_not_undo_a_loss_that_the_holder_has_seen() {
+    let checks: [fn(&Guard) -> bool; 2] = [Guard::is_held, |it| !it.remaining().is_zero()];
+    for is_held in checks {
+        let (world, client, guard) = World::start(Duration::from_secs(3));
+        world.step(15 * BLOCKED);
+        let mut callers = tries(&client, 200);
+        assert!(callers.iter_mut().all(|it| poll(it).is_pending()));
+        world.step(ROUND_TRIP);
+        // the core gets the reply to the renewal in time, but the task leaves that event for its next turn
+        world.step(16 * BLOCKED);
+        assert!(!is_held(&guard));
+        (0..2).for_each(|_| world.step(ROUND_TRIP));
+        assert!(guard.extension().count > 0);
+        assert!(!is_held(&guard));
+    }
+}
