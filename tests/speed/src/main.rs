@@ -98,6 +98,13 @@ const LONG: Effort = Effort {
     span: Duration::from_millis(250),
 };
 
+/// For Redis 8 and Valkey. Only many tasks keep a server busy, so fewer tasks would show no difference to Redis 7.
+const BUSY: Effort = Effort {
+    tasks: SHORT.tasks,
+    busy_rounds: 7,
+    ..LONG
+};
+
 const SHORT: Effort = Effort {
     nodes: &[1, 5],
     tasks: &[1024],
@@ -169,13 +176,8 @@ fn main() -> ExitCode {
             say(counts::on_server(*make, &program, &mut broken));
         }
         if wanted(Question::Free) {
-            // only many tasks keep a server busy, so the other makes need no more than that
-            let tasks = if *make == Make::Redis7 {
-                effort.tasks
-            } else {
-                SHORT.tasks
-            };
-            say(free::measure(&fleet, &Effort { tasks, ..*effort }));
+            let is_main = *make == Make::Redis7;
+            say(free::measure(&fleet, if is_main { effort } else { &BUSY }));
         }
         // what follows depends on the client more than on the server
         if *make != Make::Redis7 {
