@@ -33,6 +33,9 @@ const BURST: u64 = 20_000;
 
 const RUNS: usize = 3;
 
+/// The other clients stop after this time, even if the last one has failed.
+const LONGEST_RUN: Duration = Duration::from_mins(1);
+
 /// What the last client has seen.
 struct Outcome {
     /// Until all locks of the burst were granted.
@@ -74,7 +77,8 @@ fn run(subject: Subject, fleet: &Fleet, scene: &[u64]) -> Outcome {
             scope.spawn(|| {
                 with_client(subject, fleet, *round_trip, async |client| {
                     start.wait();
-                    while !is_over.load(Ordering::Relaxed) {
+                    let until = Instant::now() + LONGEST_RUN;
+                    while !is_over.load(Ordering::Relaxed) && Instant::now() < until {
                         steps(client).await;
                     }
                 });
