@@ -192,21 +192,24 @@ fn tries(client: &Client, count: usize) -> Vec<BoxFuture<'static, Result<Guard, 
     (0..count).map(one).collect()
 }
 
+/// Makes `count` tries at once, with this `pause` between the polls of the client's task. Returns how many tries have failed, and
+/// whether an earlier lock is still held.
+fn burst(count: usize, pause: Duration) -> (usize, bool) {
+    let (world, client, guard) = World::start(Duration::from_secs(3));
+    let results = world.finish(tries(&client, count), pause);
+    let failed = results.iter().filter(|it| it.is_err()).count();
+    (failed, guard.is_held())
+}
+
 #[test]
 fn many_events_hold_up_neither_tries_nor_renewals() {
-    let (world, client, guard) = World::start(Duration::from_secs(3));
-    let results = world.finish(tries(&client, 10_000), BLOCKED);
-    let failed = results.iter().filter(|it| it.is_err()).count();
-    assert_eq!((failed, guard.is_held()), (0, true));
+    assert_eq!(burst(10_000, BLOCKED), (0, true));
 }
 
 #[test]
 fn a_task_that_never_sleeps_renews_in_time() {
-    let (world, client, guard) = World::start(Duration::from_secs(3));
     // each poll leaves events or fills the output buffer
-    let results = world.finish(tries(&client, 20_000), 2 * BLOCKED);
-    let failed = results.iter().filter(|it| it.is_err()).count();
-    assert_eq!((failed, guard.is_held()), (0, true));
+    assert_eq!(burst(20_000, 2 * BLOCKED), (0, true));
 }
 
 #[test]

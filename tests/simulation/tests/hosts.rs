@@ -1052,7 +1052,7 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     assert!((1..100).contains(&failures), "{failures} failures");
 }
 
-/// Two holders take turns, so that one of the two parts is always held.
+/// Another client takes the two keys in turn, so that it always holds one of the two parts.
 #[test]
 fn a_lock_of_busy_parts_reports_a_holder() {
     let error_in = |seed| {
