@@ -31,11 +31,10 @@ pub enum ErrorKind {
     NoScript,
 }
 
-/// What a replica answers to a write.
-const READ_ONLY: &str = "READONLY";
+/// Redis 6 puts these words, the digest of the script and the number of its line before each error from inside a script.
+const IN_SCRIPT: &[u8] = b"ERR Error running script";
 
-/// Code words and their meaning. They may be anywhere in the text, because Redis 6.2 wraps every error from inside a script (`ERR
-/// Error running script (call to f_..): .. -READONLY ..`).
+/// The first words of errors, and their meaning.
 const CODES: [(&str, ErrorKind); 19] = [
     ("NOSCRIPT", ErrorKind::NoScript),
     ("LOADING", ErrorKind::Transient),
@@ -43,7 +42,7 @@ const CODES: [(&str, ErrorKind); 19] = [
     ("BUSY", ErrorKind::Transient),
     ("CLUSTERDOWN", ErrorKind::Transient),
     ("TRYAGAIN", ErrorKind::Transient),
-    (READ_ONLY, ErrorKind::Transient),
+    ("READONLY", ErrorKind::Transient),
     ("NOREPLICAS", ErrorKind::Transient),
     ("MISCONF", ErrorKind::Transient),
     ("OOM", ErrorKind::Transient),
@@ -59,7 +58,7 @@ const CODES: [(&str, ErrorKind); 19] = [
 ];
 
 /// Errors without a code word of their own, after `ERR`.
-const TEXTS: [(&str, ErrorKind); 11] = [
+const TEXTS: [(&str, ErrorKind); 12] = [
     // a node of a cluster adds `+ cluster connections reached`
     ("max number of clients", ErrorKind::Transient),
     ("script killed by user", ErrorKind::Transient),
@@ -70,6 +69,8 @@ const TEXTS: [(&str, ErrorKind); 11] = [
     ),
     ("appendonly is disabled", ErrorKind::Permanent),
     ("unknown command", ErrorKind::Permanent),
+    // inside a script
+    ("unknown redis command", ErrorKind::Permanent),
     ("acl failure in script", ErrorKind::Permanent),
     ("can't run this command", ErrorKind::Permanent),
     ("invalid password", ErrorKind::Permanent),
@@ -90,7 +91,7 @@ impl ServerError {
     #[must_use]
     pub fn new(line: &[u8]) -> Self {
         let arguments = line.windows(ARGUMENTS.len()).position(|it| it == ARGUMENTS);
-        let line = arguments.and_then(|at| line.get(..at)).unwrap_or(line);
+        let line = unwrapped(arguments.and_then(|at| line.get(..at)).unwrap_or(line));
         // a new error of a future server costs a vote, but does not stop the client
         let kind = classify(line).unwrap_or(ErrorKind::Transient);
         let message = printable(line);
@@ -106,7 +107,7 @@ impl ServerError {
     /// Whether the server is of no use for a while: it runs a long script, loads its data, or is a replica.
     pub(crate) fn is_outage(&self) -> bool {
         let code = self.message.split(' ').next();
-        matches!(code, Some("BUSY" | "LOADING" | "MASTERDOWN")) || self.message.contains(READ_ONLY)
+        matches!(code, Some("BUSY" | "LOADING" | "MASTERDOWN" | "READONLY"))
     }
 
     /// Whether a node of a cluster knows no primary for the slot, or for some other slot.
@@ -136,7 +137,7 @@ impl ServerError {
         Self { kind, ..self }
     }
 
-    /// The words of the server, at most 256 bytes.
+    /// The words of the server, at most 256 bytes. They begin with the code word, also if Redis 6 has put other words before it.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
@@ -162,27 +163,31 @@ impl fmt::Display for ServerError {
     }
 }
 
+/// An error from inside a script, as newer servers send it. Without a known code word, the line stays as it is.
+fn unwrapped(line: &[u8]) -> &[u8] {
+    let wrapped = line.strip_prefix(IN_SCRIPT).unwrap_or_default();
+    let mut rests = (0..MESSAGE_MAX).filter_map(|at| match wrapped.get(at..) {
+        Some([b' ' | b'-', rest @ ..]) => Some(rest.trim_ascii_end()),
+        _ => None,
+    });
+    rests.find(|rest| by_code(rest).is_some()).unwrap_or(line)
+}
+
+/// The meaning of the first word of an error.
+fn by_code(line: &[u8]) -> Option<ErrorKind> {
+    let first = line.split(|byte| *byte == b' ').next()?;
+    let (_, kind) = CODES.iter().find(|(code, _)| code.as_bytes() == first)?;
+    Some(*kind)
+}
+
 /// The meaning of an error; `None` if it is unknown.
 fn classify(line: &[u8]) -> Option<ErrorKind> {
-    let first = line.split(|byte| *byte == b' ').next().unwrap_or(line);
-    let by_code = |word: &[u8]| {
-        CODES
-            .iter()
-            .find(|(code, _)| code.as_bytes() == word)
-            .map(|(_, kind)| *kind)
-    };
-    if let Some(kind) = by_code(first) {
-        return Some(kind);
-    }
     let contains = |text: &str| {
         line.windows(text.len())
             .any(|part| part.eq_ignore_ascii_case(text.as_bytes()))
     };
-    if let Some((_, kind)) = TEXTS.iter().find(|(text, _)| contains(text)) {
-        return Some(*kind);
-    }
-    line.split(|byte| !byte.is_ascii_uppercase())
-        .find_map(by_code)
+    let by_text = || TEXTS.iter().find(|(text, _)| contains(text));
+    by_code(line).or_else(|| by_text().map(|(_, kind)| *kind))
 }
 
 #[cfg(test)]
@@ -245,6 +250,10 @@ mod tests {
                 Permanent,
             ),
             (
+                "ERR Unknown Redis command called from script script: c350, on @user_script:5.",
+                Permanent,
+            ),
+            (
                 "ERR ACL failure in script: User alice has no permissions to run the 'set' command",
                 Permanent,
             ),
@@ -276,6 +285,21 @@ mod tests {
         for (text, kind) in table {
             assert_eq!(ServerError::new(text.as_bytes()).kind(), kind, "{text}");
         }
+    }
+
+    #[test]
+    fn an_error_inside_a_script_of_redis_6_is_read_as_on_newer_servers() {
+        let start = "ERR Error running script (call to f_19fb): @user_script:38: ";
+        for (rest, newer) in [
+            ("WRONGTYPE Operation against", "WRONGTYPE Operation against"),
+            ("@user_script: 38: -OOM not allowed.  ", "OOM not allowed."),
+        ] {
+            let error = ServerError::new(format!("{start}{rest}").as_bytes());
+            assert_eq!(error, ServerError::new(newer.as_bytes()));
+        }
+        // the digest and the line help to find a fault of the script itself
+        let fault = format!("{start}attempt to compare nil with number");
+        assert_eq!(ServerError::new(fault.as_bytes()).message(), fault);
     }
 
     #[test]

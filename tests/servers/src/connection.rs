@@ -1,6 +1,7 @@
 //! A small blocking RESP client. Tests use it to look at servers without the product.
 
 use core::net::SocketAddr;
+use core::ops::Range;
 use core::time::Duration;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -93,6 +94,13 @@ impl Connection {
             String::from_utf8_lossy(arguments[0].as_ref()),
             reply.value()
         );
+    }
+
+    /// Gives slots to a node of a cluster. It names each slot, because Redis 6 has no `ADDSLOTSRANGE`.
+    pub fn add_slots(&mut self, slots: Range<usize>) {
+        let mut command = vec!["CLUSTER".to_owned(), "ADDSLOTS".to_owned()];
+        command.extend(slots.map(|slot| slot.to_string()));
+        self.order(&command);
     }
 
     /// Sends a command and waits for its reply.

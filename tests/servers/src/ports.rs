@@ -43,7 +43,9 @@ impl Ports {
     fn take(&mut self) -> u16 {
         for _ in 0..BLOCKS * BLOCK {
             match self.unused.pop() {
-                Some(port) if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() => return port,
+                Some(port) if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() => {
+                    return port;
+                }
                 Some(_) => {}
                 None => self.try_to_reserve(),
             }

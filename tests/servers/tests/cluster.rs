@@ -42,6 +42,15 @@ on_each_make!(
     servers_that_are_no_cluster_grant_nothing
 );
 
+// Redis 6 redirects a command that finds only some of its keys, and has no channels of slots.
+on_each_make!(Redis 6:
+    keys_of_all_slots,
+    a_lock_moves_with_its_slot,
+    a_job_is_marked_while_its_slot_moves,
+    a_lock_that_its_replica_confirmed_is_not_lost,
+    a_waiter_needs_no_channels_of_slots,
+);
+
 mod atomically {
     use super::{a_slot_moves_under_a_hundred_clients_at_once, holders_and_waiters_follow_a_slot};
 
@@ -477,6 +486,23 @@ fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
         assert_eq!(calls(primary, "publish"), 0, "on primary {place}");
     }
     assert_eq!(calls(&cluster[home], "spublish"), 2);
+}
+
+/// The waiter asks again and again, although its server can send messages.
+fn a_waiter_needs_no_channels_of_slots(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    let [holder, waiter] = [client_of(&cluster[..1]), client_of(&cluster[..1])];
+    let guard = held(&holder);
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| acquired(&waiter));
+        thread::sleep(SETTLED);
+        let released = Instant::now();
+        assert_eq!(smol::block_on(guard.release()).verdict, Verdict::Verified);
+        let _guard = waiting.join().unwrap();
+        let took = released.elapsed();
+        assert!(took < Duration::from_secs(1), "{took:?}");
+    });
 }
 
 fn a_waiter_follows_the_slot(plain: &Options) {

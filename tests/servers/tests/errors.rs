@@ -56,6 +56,19 @@ on_each_make!(
     released_when_the_server_can_save
 );
 
+// Redis 6 has its own form for errors inside scripts.
+on_each_make!(Redis 6:
+    a_user_without_the_commands_of_a_script,
+    a_key_out_of_bounds,
+    a_counter_that_holds_no_token,
+    a_key_of_another_type,
+    a_server_that_can_not_save,
+    a_server_that_is_full,
+    a_forgotten_script_is_sent_again,
+    a_replica,
+    released_when_the_server_can_save,
+);
+
 /// The key of the lock in all tests.
 const KEY: &str = "key";
 
@@ -631,7 +644,7 @@ fn own_all(connection: &mut Connection) {
 }
 
 fn assign_all(connection: &mut Connection) {
-    connection.order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    connection.add_slots(0..16_384);
 }
 
 fn await_ok(connection: &mut Connection) {

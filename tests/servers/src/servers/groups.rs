@@ -102,8 +102,7 @@ impl Cluster {
             let [first, end] = [place, place + 1].map(|place| place * SLOTS / PRIMARIES);
             let mut connection = Connection::to(primary);
             connection.order(&["CLUSTER", "SET-CONFIG-EPOCH", &(place + 1).to_string()]);
-            let [first, last] = [first, end - 1].map(|slot| slot.to_string());
-            connection.order(&["CLUSTER", "ADDSLOTSRANGE", &first, &last]);
+            connection.add_slots(first..end);
         }
         for server in &cluster[1..] {
             let port = server.port().to_string();

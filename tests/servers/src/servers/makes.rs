@@ -10,9 +10,11 @@ use crate::repository::target;
 /// A server program and its major version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Make {
+    /// Redis 6.2, which `sh tests/run setup` installs.
+    Redis6,
     /// The system's own `redis-server`; 7.0 on Debian 12.
     Redis7,
-    /// Redis 8.8, which `sh tests/run setup` installs.
+    /// Redis 8.8, installed like Redis 6.
     Redis8,
     /// Valkey 9.1, installed in the same way.
     Valkey9,
@@ -37,6 +39,7 @@ impl Make {
     /// The reason that `sh tests/run setup` has written down.
     pub fn program(self) -> Result<PathBuf, String> {
         let (directory, name) = match self {
+            Self::Redis6 => ("redis6", "redis-server"),
             Self::Redis7 => return Ok(PathBuf::from("redis-server")),
             Self::Redis8 => ("redis8", "redis-server"),
             Self::Valkey9 => ("valkey9", "valkey-server"),
@@ -59,6 +62,7 @@ impl Make {
 impl fmt::Display for Make {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Redis6 => "Redis 6",
             Self::Redis7 => "Redis 7",
             Self::Redis8 => "Redis 8",
             Self::Valkey9 => "Valkey 9",
@@ -70,7 +74,8 @@ impl fmt::Display for Make {
 /// plain server. Redis 7 speaks RESP2 and the others RESP3, so that each function runs with both. Tests that don't choose a
 /// server run on Redis 7 with RESP3.
 ///
-/// With `newest protocol:` before the functions, all servers speak RESP3. `newer than Redis 7:` leaves that server out.
+/// With `newest protocol:` before the functions, all servers speak RESP3. `newer than Redis 7:` leaves that server out. Redis 6 runs
+/// only the functions that follow `Redis 6:`, because many tests need settings or commands that it lacks.
 ///
 /// ```
 /// use quorlock_tests::connection::Connection;
@@ -97,6 +102,9 @@ macro_rules! on_each_make {
     (@all $protocol:ident $($test:ident)+) => {
         $crate::on_each_make!(@on redis7 Redis7 $protocol $($test)+);
         $crate::on_each_make!(newer than Redis 7: $($test),+);
+    };
+    (Redis 6: $($test:ident),+ $(,)?) => {
+        $crate::on_each_make!(@on redis6 Redis6 Resp3 $($test)+);
     };
     (newer than Redis 7: $($test:ident),+ $(,)?) => {
         $crate::on_each_make!(@on redis8 Redis8 Resp3 $($test)+);

@@ -268,6 +268,7 @@ fn the_product_speaks_the_protocol_of_the_server(plain: &Options) {
 #[test]
 fn the_makes_are_the_programs_that_their_names_say() {
     for (make, version) in [
+        (Make::Redis6, "redis_version:6."),
         (Make::Redis7, "redis_version:7."),
         (Make::Redis8, "redis_version:8."),
         (Make::Valkey9, "valkey_version:9."),
