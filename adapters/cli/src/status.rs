@@ -120,8 +120,9 @@ pub(crate) fn status(
 async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fencing: Fencing) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
-    /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
-    const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
+    /// Changes nothing either, because there is no such key. It shows that a cluster is down, and that Redis 6 refuses writes.
+    /// But a redirect or a missing right would hide the other errors.
+    const WITH_KEY: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
     const CODES: [&str; 6] = [
         "CLUSTERDOWN The cluster is down",
         "ERR Could not find scripting engine",
@@ -132,15 +133,14 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
     ];
     let is_cluster = observer.client.is_cluster();
     let is_refusal = |probe: &[&[u8]], error: &str| match probe {
-        [b"TIME"] if error.starts_with("NOPERM") => true,
+        [b"TIME"] => error.starts_with("NOPERM") || error.starts_with("ERR unknown command"),
         // in a cluster, the counters have other names
         [b"ZSCORE", ..] => {
             error.starts_with("NOPERM") || error.starts_with("WRONGTYPE") && !is_cluster
         }
         _ => CODES.iter().any(|code| error.starts_with(code)),
     };
-    let mut probes = vec![PROBE.to_vec(), vec![b"TIME"]];
-    probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
+    let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WITH_KEY.to_vec()];
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
     let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
     let answers = observer.ask_all(async |mut node| node.call_all(&probes, error).await);

@@ -5,7 +5,7 @@ use core::time::Duration;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Make, Options, Server};
-use quorlock_tests::{ports, turn};
+use quorlock_tests::{on_each_make, ports, turn};
 use serde_json::Value;
 
 use super::support::{Marks, Outcome, outcome, quorlock_on, run_on, run_script};
@@ -237,6 +237,46 @@ fn a_node_that_refuses_all_writes_does_not_vote() {
         assert!(told.stdout.contains(words), "{}", told.stdout);
     }
     assert_eq!(keys(&fleet[2]), [""; 0]);
+}
+
+on_each_make!(
+    a_full_server_does_not_vote,
+    a_server_without_time_does_not_vote
+);
+
+on_each_make!(Redis 6:
+    a_full_server_does_not_vote,
+    a_server_without_time_does_not_vote,
+);
+
+/// A key of another type is no fault of the server.
+fn a_full_server_does_not_vote(plain: &Options) {
+    let _turn = turn::take();
+    let server = Server::start(plain);
+    let mut connection = Connection::to(&server);
+    connection.call(&["RPUSH", "list", "element"]);
+    let told = status(&[server.url()], &["list"]);
+    assert_eq!(told.code(), 0, "{}", told.stdout);
+    assert_eq!(keys(&server), ["list"]);
+    connection.order(&["CONFIG", "SET", "maxmemory", "1"]);
+    let told = status(&[server.url()], &[]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("OOM"), "{}", told.stdout);
+}
+
+/// An operator has removed a command that the scripts need. A waiter must not wait for it.
+fn a_server_without_time_does_not_vote(plain: &Options) {
+    let _turn = turn::take();
+    let server = Server::start_young(&plain.clone().with_line("rename-command TIME \"\""));
+    let urls = [server.url()];
+    let unchecked = ["--restart-check", "off"];
+    let arguments = [&unchecked[..], &["--wait", "5s", "key", "--", "true"]].concat();
+    let ran = outcome(quorlock_on("run", &urls, &arguments));
+    let words = "waiting does not help";
+    assert!(ran.stderr.contains(words), "{}", ran.stderr);
+    let told = status(&urls, &unchecked);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("TIME"), "{}", told.stdout);
 }
 
 #[test]
