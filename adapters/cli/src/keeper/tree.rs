@@ -31,6 +31,8 @@ pub(super) struct ProcessTree {
     /// The process group of the terminal's job, which also contains other processes. `None` without a terminal: then the
     /// command has its own group.
     pub(super) terminal_job: Option<Pid>,
+    /// The process group of `quorlock`. The keeper must remember it, because it gets another parent if `quorlock` dies.
+    shared: Option<Pid>,
     starter: UnixStream,
 }
 
@@ -65,6 +67,7 @@ impl ProcessTree {
             command: Pid::from_child(&command.spawn()?),
             state: CommandState::Running,
             terminal_job,
+            shared: terminal_job.or_else(group_of_parent),
             starter,
         })
     }
@@ -150,7 +153,7 @@ impl ProcessTree {
             None if !(ADOPTS && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
-            None => signal_with_groups(&descendants(), signal),
+            None => signal_with_groups(&descendants(), self.shared, signal),
             Some(_) if !ADOPTS => self.signal_command(signal),
             job => {
                 for pid in descendants_through(|child| Some(child) != witness) {
@@ -179,7 +182,7 @@ impl ProcessTree {
             self.signal_group(Signal::KILL, None);
             return None;
         }
-        kill_all(descendants(), self.terminal_job)
+        kill_all(descendants(), self.shared)
     }
 }
 
@@ -189,8 +192,8 @@ fn is_for_all_steps(signal: Signal) -> bool {
 }
 
 /// Signals each of these processes once. A signal to a whole group also reaches the processes that have started meanwhile.
-fn signal_with_groups(all: &[Pid], signal: Signal) {
-    let groups = signal_groups(all, None, signal);
+fn signal_with_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) {
+    let groups = signal_groups(all, shared, signal);
     for &pid in all {
         if getpgid(Some(pid)).is_ok_and(|group| !groups.contains(&group.as_raw_pid())) {
             let _ = kill_process(pid, signal);
@@ -202,7 +205,7 @@ fn signal_with_groups(all: &[Pid], signal: Signal) {
 /// may have joined them, but they also have `quorlock` or its caller.
 fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
     let [own, _] = own_group_and_session();
-    let [_, of_parent, _] = getppid().and_then(numbers).unwrap_or_default();
+    let of_parent = group_of_parent();
     let groups: BTreeSet<RawPid> = all
         .iter()
         .filter_map(|pid| getpgid(Some(*pid)).ok())
@@ -316,6 +319,11 @@ pub(super) fn own_group_and_session() -> [Option<Pid>; 2] {
     // `getpgrp` and `getsid` can't report a group or session outside our PID namespace
     let [_, group, session] = numbers(getpid()).unwrap_or_default();
     [group, session]
+}
+
+fn group_of_parent() -> Option<Pid> {
+    let [_, group, _] = numbers(getppid()?)?;
+    group
 }
 
 /// The parent, the process group and the session of a process: fields 4 to 6 of /proc/PID/stat (see proc(5)). Field 2 is a name,

@@ -78,6 +78,18 @@ fn a_signal_reaches_a_chain_of_short_steps_that_the_command_has_left() {
 /// The group of `quorlock` also has its caller, and the other parts of a pipeline.
 #[test]
 fn a_step_that_has_joined_the_group_of_quorlock_gets_the_signal_alone() {
+    signal_with_a_step_in_its_group(&[], "", Signal::TERM);
+}
+
+/// The keeper has another parent by then.
+#[test]
+fn a_step_in_the_group_of_quorlock_is_killed_alone_after_quorlock_has_died() {
+    let options = ["--kill-after", "100ms"];
+    signal_with_a_step_in_its_group(&options, "trap '' TERM;", Signal::KILL);
+}
+
+/// Sends `signal` to `quorlock`. The step must end, and another process of the group must not. `setup` begins the script.
+fn signal_with_a_step_in_its_group(options: &[&str], setup: &str, signal: Signal) {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let mut sleep = Command::new("sleep");
@@ -88,9 +100,11 @@ fn a_step_that_has_joined_the_group_of_quorlock_gets_the_signal_alone() {
         "#include <unistd.h>
         __attribute__((constructor)) void join(void) {{ setpgid(0, {group}); }}"
     );
-    let script =
-        "LD_PRELOAD=$JOIN sleep 60 & echo $! > part; mv part step; echo $$ > part; mv part pid";
-    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    let script = format!(
+        "{setup} LD_PRELOAD=$JOIN sleep 60 & echo $! > part; mv part step; echo $$ > part; mv part pid"
+    );
+    let arguments = [options, &["key", "--", "sh", "-c", &script]].concat();
+    let mut command = run_on(&fleet.urls(), &arguments);
     command.env("JOIN", preload(&marks, &join));
     command.current_dir(marks.directory());
     command.process_group(group.as_raw_pid());
@@ -99,9 +113,16 @@ fn a_step_that_has_joined_the_group_of_quorlock_gets_the_signal_alone() {
     wait_until("the step to be left in the group", || {
         (state(pid) == 'X' && getpgid(Some(step)) == Ok(group)).then_some(())
     });
-    running.signal(Signal::TERM);
+    running.signal(signal);
     running.finish();
+    if signal == Signal::KILL {
+        // the keeper outlives `quorlock`
+        wait_for_death(step);
+    }
     assert!(!lives(step) && lives(group));
+    // a process that was killed may need a moment to die; its status shows the first signal
+    neighbour.signal(Signal::USR1);
+    assert_eq!(neighbour.finish().code(), 128 + Signal::USR1.as_raw());
 }
 
 #[test]
