@@ -306,9 +306,8 @@ impl ClientState {
         self.with_core(|shared, now, wakers| {
             shared.core.close(now, now + timeout);
             for state in shared.locks.values() {
-                if state.read(|progress| progress.lost(now).is_none()) {
-                    state.end(LostCause::Closed, wakers);
-                }
+                // even if its validity has ended: the task may still pass on a renewal
+                state.end(LostCause::Closed, wakers);
                 if !state.read(LockProgress::was_granted) {
                     self.outcomes.put(state, Outcome::Closed, wakers);
                 }

@@ -287,20 +287,35 @@ fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
     assert_eq!(client.nodes().remove(0).problem, None);
 }
 
+/// A guard whose validity has ended. The core has renewed its lease in time, but the task has not passed that on yet.
+fn with_late_renewal() -> (World, Client, Guard) {
+    let (world, client, guard) = World::start(Duration::from_secs(3));
+    world.step(15 * BLOCKED);
+    let mut callers = tries(&client, 200);
+    assert!(callers.iter_mut().all(|it| poll(it).is_pending()));
+    world.step(ROUND_TRIP);
+    // the task has too many results, and leaves the last ones for its next turn
+    world.step(16 * BLOCKED);
+    (world, client, guard)
+}
+
 #[test]
 fn a_late_renewal_does_not_undo_a_loss_that_the_holder_has_seen() {
     let checks: [fn(&Guard) -> bool; 2] = [Guard::is_held, |it| !it.remaining().is_zero()];
     for is_held in checks {
-        let (world, client, guard) = World::start(Duration::from_secs(3));
-        world.step(15 * BLOCKED);
-        let mut callers = tries(&client, 200);
-        assert!(callers.iter_mut().all(|it| poll(it).is_pending()));
-        world.step(ROUND_TRIP);
-        // the core gets the reply to the renewal in time, but the task leaves that event for its next turn
-        world.step(16 * BLOCKED);
+        let (world, _client, guard) = with_late_renewal();
         assert!(!is_held(&guard));
         (0..2).for_each(|_| world.step(ROUND_TRIP));
         assert!(guard.extension().count > 0);
         assert!(!is_held(&guard));
     }
+}
+
+#[test]
+fn a_late_renewal_does_not_bring_back_a_lock_that_close_has_released() {
+    let (world, client, guard) = with_late_renewal();
+    assert!(poll(&mut client.close(BLOCKED).boxed()).is_pending());
+    world.step(Duration::ZERO);
+    assert!(guard.extension().count > 0);
+    assert!(!guard.is_held());
 }
