@@ -490,6 +490,10 @@ impl Shared {
         } else {
             self.locks.get(&lock).map(Arc::clone)
         }?;
+        // The holder has seen the end of validity before this renewal. It may keep its guard while it waits for the lock again.
+        if matches!(event, Event::Extended(_)) && state.read(|it| it.ended.is_some()) {
+            self.core.expire(now, lock);
+        }
         let error = |node| Some((node, self.core.last_error(node)?.clone()));
         let errors = failed.iter().filter_map(error).collect();
         self.update_lock(&state, wakers, |it| {

@@ -319,3 +319,12 @@ fn a_late_renewal_does_not_bring_back_a_lock_that_close_has_released() {
     assert!(guard.extension().count > 0);
     assert!(!guard.is_held());
 }
+
+/// A caller may keep its old guard until it has a new one.
+#[test]
+fn a_lock_that_its_holder_has_seen_lost_is_not_renewed() {
+    let (world, client, guard) = with_late_renewal();
+    assert!(!guard.is_held());
+    let again = client.lock("held").acquire().boxed();
+    assert!(world.finish(vec![again], BLOCKED).remove(0).is_ok());
+}

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::endpoint::Endpoint;
 use crate::config::{Config, ConfigError, Credentials};
 use crate::connection::health::{Link, LinkDuty, LinkPhase, NodeRequest};
-use crate::event::{Event, LockId, Warning};
+use crate::event::{Event, LeaseLostCause, LockId, Warning};
 use crate::keys::Keys;
 use crate::locks::Locks;
 use crate::nodes::NodeState;
@@ -322,6 +322,14 @@ impl CoreClient {
         ttl: Ttl,
     ) -> Result<usize, ExtendRequestError> {
         self.locks.extend(now, lock, ttl)
+    }
+
+    /// Treats a held lock as expired: `Lost` follows, and its lease is not renewed any more. Call this if your own timer has told
+    /// the holder of a loss before you have polled `Extended`.
+    pub fn expire(&mut self, now: Instant, lock: LockId) {
+        self.locks.advance(now);
+        self.locks
+            .holding(lock.0, |lease, cx| lease.lose(cx, LeaseLostCause::Expired));
     }
 
     /// See [`Locks::detach`].

@@ -531,7 +531,11 @@ impl Locks {
     }
 
     /// Lets a lock act if it is held. If it is lost afterwards, the next waiter may try.
-    fn holding<T>(&mut self, id: Id, act: impl FnOnce(&mut Lease, &mut Context) -> T) -> Option<T> {
+    pub(crate) fn holding<T>(
+        &mut self,
+        id: Id,
+        act: impl FnOnce(&mut Lease, &mut Context) -> T,
+    ) -> Option<T> {
         let (result, is_held) = self.table.with(id, |lock| match lock {
             Lock::Held(lease) => Some((act(lease, &mut self.cx), lease.is_held)),
             Lock::Acquiring(_) | Lock::Lost(_) => None,
