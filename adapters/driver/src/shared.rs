@@ -306,8 +306,9 @@ impl ClientState {
         self.with_core(|shared, now, wakers| {
             shared.core.close(now, now + timeout);
             for state in shared.locks.values() {
-                // even if its validity has ended: the task may still pass on a renewal
-                state.end(LostCause::Closed, wakers);
+                // an expired lock must end too, because the task may still pass on a renewal
+                let expired = state.read(|progress| progress.lost(now));
+                state.end(expired.unwrap_or(LostCause::Closed), wakers);
                 if !state.read(LockProgress::was_granted) {
                     self.outcomes.put(state, Outcome::Closed, wakers);
                 }
@@ -491,7 +492,8 @@ impl Shared {
             self.locks.get(&lock).map(Arc::clone)
         }?;
         // The holder has seen the end of validity before this renewal. It may keep its guard while it waits for the lock again.
-        if matches!(event, Event::Extended(_)) && state.read(|it| it.ended.is_some()) {
+        let is_expired = |it: &LockProgress| it.ended == Some(LostCause::Expired);
+        if matches!(event, Event::Extended(_)) && state.read(is_expired) {
             self.core.expire(now, lock);
         }
         let error = |node| Some((node, self.core.last_error(node)?.clone()));

@@ -13,7 +13,9 @@ use std::task::Wake;
 use std::time::Instant;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use quorlock_driver::{AcquireError, Builder, Client, Guard, Runtime, Stream, Task, Timer};
+use quorlock_driver::{
+    AcquireError, Builder, Client, Guard, LostCause, Runtime, Stream, Task, Timer,
+};
 use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 
 /// How long the node needs for an answer.
@@ -318,6 +320,8 @@ fn a_late_renewal_does_not_bring_back_a_lock_that_close_has_released() {
     world.step(Duration::ZERO);
     assert!(guard.extension().count > 0);
     assert!(!guard.is_held());
+    let lost = poll(&mut guard.lost().boxed());
+    assert_eq!(lost.map(|it| it.cause), Poll::Ready(LostCause::Expired));
 }
 
 /// A caller may keep its old guard until it has a new one.
