@@ -110,7 +110,7 @@ impl Scanner {
         if tag == Tag::Verbatim && bytes < 4 {
             return Step::Fail(DecodeErrorKind::Verbatim, self.at);
         }
-        let Ok(len) = u32::try_from(bytes) else {
+        let Ok(len) = u32::try_from(len) else {
             return Step::Fail(DecodeErrorKind::BulkLimit, self.at);
         };
         self.body(input, Body { tag, start, len })
