@@ -120,9 +120,10 @@ pub(crate) fn status(
 async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fencing: Fencing) {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
-    /// Changes nothing either, because there is no such key. It shows that a cluster is down, and that Redis 6 refuses writes.
-    /// But a redirect or a missing right would hide the other errors.
-    const WITH_KEY: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
+    /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
+    const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
+    /// Shows that Redis 6 refuses writes, if the user may run `SET`. Changes nothing, because there is no such key.
+    const WRITE: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
     const CODES: [&str; 6] = [
         "CLUSTERDOWN The cluster is down",
         "ERR Could not find scripting engine",
@@ -140,7 +141,8 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
         }
         _ => CODES.iter().any(|code| error.starts_with(code)),
     };
-    let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WITH_KEY.to_vec()];
+    let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WRITE.to_vec()];
+    probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
     let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
     let answers = observer.ask_all(async |mut node| node.call_all(&probes, error).await);

@@ -196,8 +196,12 @@ fn status_notices_that_the_cluster_is_down() {
     let _turn = turn::take();
     let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
     Connection::to(&node).order(&["CLUSTER", "ADDSLOTSRANGE", "1", "16383"]);
-    let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
-    assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
+    // a user for monitoring may lack the right to write
+    for right in ["+set", "-set"] {
+        Connection::to(&node).order(&["ACL", "SETUSER", "default", right]);
+        let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
+        assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
+    }
 }
 
 /// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
