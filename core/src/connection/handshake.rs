@@ -5,6 +5,7 @@
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
 //! [SELECT db], INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
 //!   [CLIENT ID, CLIENT SETNAME], SCRIPT LOAD x 7 (one write)
+//! [TIME, if INFO has no time]
 //! [CLIENT KILL ID old] ────────────────────> ready
 //! ```
 //!
@@ -27,7 +28,7 @@ use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
 use crate::wire::key_names::COUNTERS;
 use crate::wire::replication::Replication;
-use crate::wire::reply::integer;
+use crate::wire::reply::{integer, read_time};
 use crate::wire::script;
 use crate::wire::server_error::{ErrorKind, ServerError, printable};
 
@@ -48,6 +49,7 @@ pub(crate) enum HandshakeStep {
     Scripts,
     Select,
     Slots,
+    Time,
 }
 
 /// What to do after an answer.
@@ -174,7 +176,12 @@ impl Handshake {
             (HandshakeStep::InfoServer, None) => {
                 self.info.read(info, sent, now);
                 self.identity.run_id = self.info.run_id;
+                // Redis 6.0, for example. The restart check needs a first reading of the clock to notice a jump.
+                if self.info.uptime.is_some() && self.info.clock.is_none() {
+                    self.ask(out, HandshakeStep::Time, &[b"TIME"]);
+                }
             }
+            (HandshakeStep::Time, None) => self.info.set_clock(read_time(reply), sent, now),
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
             // it has not answered `READONLY`: it accepts writes, or has refused this one for another reason
             (HandshakeStep::RaiseScore, error)
@@ -216,7 +223,8 @@ impl Handshake {
                 | HandshakeStep::Replicas
                 | HandshakeStep::Scripts
                 | HandshakeStep::Select
-                | HandshakeStep::Slots,
+                | HandshakeStep::Slots
+                | HandshakeStep::Time,
                 _,
             ) => {}
         }

@@ -91,6 +91,11 @@ impl ServerInfo {
         let mode = field(info, b"redis_mode").or_else(|| field(info, b"server_mode"));
         self.in_cluster = mode == Some(b"cluster");
         self.first_incarnation = field(info, b"quorlock_first_incarnation") == Some(b"1");
+        self.set_clock(server_us, asked, heard);
+    }
+
+    /// Notes the time of the server in microseconds, if it has told one.
+    pub(crate) fn set_clock(&mut self, server_us: Option<u64>, asked: Instant, heard: Instant) {
         self.clock = server_us.map(|server_us| ClockSample {
             asked,
             heard,

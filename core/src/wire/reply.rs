@@ -199,8 +199,8 @@ impl TimedAnswer {
 fn read_result(operation: Operation, reply: Value<'_>) -> Option<TimedAnswer> {
     let mut server_us = None;
     let answer = match (operation, reply) {
-        (Operation::Clock, Value::Array(items)) => {
-            server_us = Some(read_time(items)?);
+        (Operation::Clock, reply) => {
+            server_us = Some(read_time(reply)?);
             Answer::Clock(Ok(()))
         }
         (Operation::Count, Value::Integer(changed)) => Answer::Count(Ok(changed == 1)),
@@ -259,7 +259,10 @@ fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer
 }
 
 /// Reads the reply to `TIME`: seconds and microseconds. Returns microseconds since 1970.
-fn read_time(items: Items<'_>) -> Option<u64> {
+pub(crate) fn read_time(reply: Value<'_>) -> Option<u64> {
+    let Value::Array(items) = reply else {
+        return None;
+    };
     let mut numbers = items.map(|item| core::str::from_utf8(bulk(item)?).ok()?.parse().ok());
     let (seconds, micros): (u64, u64) = numbers.next()?.zip(numbers.next()?)?;
     let seconds = seconds.saturating_mul(1_000_000);

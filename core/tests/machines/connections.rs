@@ -267,8 +267,8 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
     let mut config: Config = config(1);
     config.restart_check = RestartCheck::Uptime;
     config.max_ttl = Ttl::from_millis(1_000);
-    let info = info(&format!("{RUN}\r\nuptime_in_seconds:9999"));
-    let mut wire = Wire::ready_with(config, &info);
+    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
+    let mut wire = Wire::ready_with(config, &info(&format!("{RUN}\r\n{times}")));
     for quarter in 1..=120 {
         wire.to(at(quarter * 15_000));
         assert!(wire.sent().contains("TIME"));
@@ -277,6 +277,26 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
         wire.receive(&format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n"));
         let problem = wire.client.problem(wire.now, node(0));
         assert_eq!(problem.is_some(), jump > 0, "{problem:?}");
+    }
+}
+
+/// Redis 6.0, for example. Without a reading from the handshake, the client would miss a jump before its first command.
+#[test]
+fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
+    let mut config: Config = config(1);
+    config.restart_check = RestartCheck::Uptime;
+    config.max_ttl = Ttl::from_millis(1_000);
+    let mut wire = greeting(config);
+    wire.receive(HELLO);
+    wire.sent();
+    wire.receive(&info(&format!("{RUN}\r\nuptime_in_seconds:9999")));
+    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+    for (now, seconds, has_jumped) in [(0, 1_700_000_000, false), (15_000, 1_700_000_017, true)] {
+        wire.to(at(now));
+        assert!(wire.sent().contains("TIME"));
+        wire.receive(&format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n"));
+        let problem = wire.client.problem(wire.now, node(0));
+        assert_eq!(problem.is_some(), has_jumped, "{problem:?}");
     }
 }
 
