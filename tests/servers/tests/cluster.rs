@@ -464,9 +464,8 @@ const SOON: Duration = Duration::from_secs(5);
 /// By this time a waiter has subscribed and has been refused again.
 const SETTLED: Duration = Duration::from_millis(300);
 
-fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
-    let _turn = turn::take();
-    let cluster = Cluster::start(plain);
+/// One client releases the lock while another one waits. The waiter must get it soon, and releases it too.
+fn hand_over(cluster: &Cluster) {
     let [holder, waiter] = [client_of(&cluster[..1]), client_of(&cluster[..1])];
     let guard = held(&holder);
     thread::scope(|scope| {
@@ -478,6 +477,12 @@ fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
         assert!(released.elapsed() < SOON, "{:?}", released.elapsed());
         smol::block_on(guard.release());
     });
+}
+
+fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    hand_over(&cluster);
     let home = home_of(slot_of(&cluster[0], KEY));
     for (place, primary) in cluster[..PRIMARIES].iter().enumerate() {
         let listened = calls(primary, "ssubscribe");
@@ -491,18 +496,7 @@ fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
 /// The waiter asks again and again, although its server can send messages.
 fn a_waiter_needs_no_channels_of_slots(plain: &Options) {
     let _turn = turn::take();
-    let cluster = Cluster::start(plain);
-    let [holder, waiter] = [client_of(&cluster[..1]), client_of(&cluster[..1])];
-    let guard = held(&holder);
-    thread::scope(|scope| {
-        let waiting = scope.spawn(|| acquired(&waiter));
-        thread::sleep(SETTLED);
-        let released = Instant::now();
-        assert_eq!(smol::block_on(guard.release()).verdict, Verdict::Verified);
-        let _guard = waiting.join().unwrap();
-        let took = released.elapsed();
-        assert!(took < Duration::from_secs(1), "{took:?}");
-    });
+    hand_over(&Cluster::start(plain));
 }
 
 fn a_waiter_follows_the_slot(plain: &Options) {
