@@ -464,17 +464,17 @@ const SOON: Duration = Duration::from_secs(5);
 /// By this time a waiter has subscribed and has been refused again.
 const SETTLED: Duration = Duration::from_millis(300);
 
-/// One client releases the lock while another one waits. The waiter must get it soon, and releases it too.
-fn hand_over(cluster: &Cluster) {
+/// One client releases the lock while another one waits. The waiter must get it within `limit`, and releases it too.
+fn hand_over(cluster: &Cluster, limit: Duration) {
     let [holder, waiter] = [client_of(&cluster[..1]), client_of(&cluster[..1])];
     let guard = held(&holder);
     thread::scope(|scope| {
         let waiting = scope.spawn(|| acquired(&waiter));
         thread::sleep(SETTLED);
         let released = Instant::now();
-        smol::block_on(guard.release());
+        assert_eq!(smol::block_on(guard.release()).verdict, Verdict::Verified);
         let guard = waiting.join().unwrap();
-        assert!(released.elapsed() < SOON, "{:?}", released.elapsed());
+        assert!(released.elapsed() < limit, "{:?}", released.elapsed());
         smol::block_on(guard.release());
     });
 }
@@ -482,7 +482,7 @@ fn hand_over(cluster: &Cluster) {
 fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
     let _turn = turn::take();
     let cluster = Cluster::start(plain);
-    hand_over(&cluster);
+    hand_over(&cluster, SOON);
     let home = home_of(slot_of(&cluster[0], KEY));
     for (place, primary) in cluster[..PRIMARIES].iter().enumerate() {
         let listened = calls(primary, "ssubscribe");
@@ -496,7 +496,7 @@ fn a_release_reaches_its_waiter_through_the_node_of_the_slot(plain: &Options) {
 /// The waiter asks again and again, although its server can send messages.
 fn a_waiter_needs_no_channels_of_slots(plain: &Options) {
     let _turn = turn::take();
-    hand_over(&Cluster::start(plain));
+    hand_over(&Cluster::start(plain), Duration::from_secs(1));
 }
 
 fn a_waiter_follows_the_slot(plain: &Options) {
