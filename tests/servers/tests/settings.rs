@@ -83,7 +83,7 @@ fn a_cluster_with_one_primary_is_ready_at_once() {
     thread::scope(|scope| {
         let ready = scope.spawn(|| block_on(client.ready(PATIENCE)));
         thread::sleep(Duration::from_millis(100));
-        Connection::to(&server).order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+        Connection::to(&server).add_slots(0..16_384);
         ready.join().unwrap().unwrap();
     });
     assert!(began.elapsed() < PATIENCE / 2);

@@ -397,9 +397,8 @@ fn the_nodes_of_a_cluster_are_found_over_tls() {
         let options = options.with_line(format!("cluster-port {}", buses[node]));
         Server::start_young(&options.with_binary(Make::Redis7.program().unwrap()))
     });
-    for (server, [first, last]) in servers.iter().zip([["0", "8191"], ["8192", "16383"]]) {
-        let mut connection = Connection::to(server);
-        connection.order(&["CLUSTER", "ADDSLOTSRANGE", first, last]);
+    for (server, slots) in servers.iter().zip([0..8_192, 8_192..16_384]) {
+        Connection::to(server).add_slots(slots);
     }
     let [other, bus] = [ports[1], buses[1]].map(|port| port.to_string());
     Connection::to(&servers[0]).order(&["CLUSTER", "MEET", "127.0.0.1", &other, &bus]);

@@ -66,7 +66,7 @@ fn whole_cluster(options: Options) -> Server {
         .with_line(format!("cluster-port {}", ports::free()));
     let server = Server::start(&options);
     let mut connection = Connection::to(&server);
-    connection.order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    connection.add_slots(0..16_384);
     wait_until("the cluster is up", || {
         let info = connection.call(&["CLUSTER", "INFO"]);
         String::from_utf8_lossy(info.bytes())
@@ -195,7 +195,7 @@ fn status_follows_a_key_to_a_new_primary() {
 fn status_notices_that_the_cluster_is_down() {
     let _turn = turn::take();
     let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
-    Connection::to(&node).order(&["CLUSTER", "ADDSLOTSRANGE", "1", "16383"]);
+    Connection::to(&node).add_slots(1..16_384);
     // a user for monitoring may lack the right to write
     for right in ["+set", "-set"] {
         Connection::to(&node).order(&["ACL", "SETUSER", "default", right]);

@@ -119,7 +119,7 @@ fn the_settings_of_each_service_work() {
         if is_cluster {
             let mut connection = Connection::open_unix(&server.socket()).unwrap();
             connection.order(&["AUTH", "administrator"]);
-            connection.order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+            connection.add_slots(0..16_384);
         }
         let started = start(section, &format!("127.0.0.1:{port}"), &authority);
         running.push((name, started, [Some(server), None]));
