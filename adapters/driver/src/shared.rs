@@ -304,15 +304,19 @@ impl ClientState {
     /// Closes the client. The first call sets the time limit for the releases.
     pub(crate) fn close(&self, timeout: Duration) {
         self.with_core(|shared, now, wakers| {
-            shared.core.close(now, now + timeout);
             for state in shared.locks.values() {
                 // an expired lock must end too, because the task may still pass on a renewal
                 let expired = state.read(|progress| progress.lost(now));
                 state.end(expired.unwrap_or(LostCause::Closed), wakers);
+                if expired == Some(LostCause::Expired) {
+                    // otherwise that renewal would make the core report the release as verified
+                    shared.core.expire(now, state.id());
+                }
                 if !state.read(LockProgress::was_granted) {
                     self.outcomes.put(state, Outcome::Closed, wakers);
                 }
             }
+            shared.core.close(now, now + timeout);
         });
     }
 

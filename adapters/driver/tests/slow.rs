@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_driver::{
-    AcquireError, Builder, Client, Guard, LostCause, Runtime, Stream, Task, Timer,
+    AcquireError, Builder, Client, Guard, LostCause, Runtime, Stream, Task, Timer, Verdict,
 };
 use quorlock_embedded::{MemoryConnection, MemoryNode, ServerConfig, ServerTime};
 
@@ -79,6 +79,15 @@ impl World {
         assert!(poll(&mut task).is_pending());
         self.with(|it| it.task = Some(task));
         self.with(|it| it.advance(pause));
+    }
+
+    /// Polls the task of a closed client until it ends.
+    fn run_to_end(&self) {
+        let mut task = self.with(|it| it.task.take().unwrap());
+        assert!((0..1_000).any(|_| {
+            self.with(|it| it.advance(ROUND_TRIP));
+            poll(&mut task).is_ready()
+        }));
     }
 
     /// Polls the callers and the client's task in turn, until all callers have a result.
@@ -322,6 +331,15 @@ fn a_late_renewal_does_not_bring_back_a_lock_that_close_has_released() {
     assert!(!guard.is_held());
     let lost = poll(&mut guard.lost().boxed());
     assert_eq!(lost.map(|it| it.cause), Poll::Ready(LostCause::Expired));
+}
+
+#[test]
+fn a_release_after_close_reports_that_the_lock_has_expired() {
+    let (world, client, guard) = with_late_renewal();
+    assert!(poll(&mut client.close(BLOCKED).boxed()).is_pending());
+    world.run_to_end();
+    let verdict = poll(&mut guard.release().boxed()).map(|it| it.verdict);
+    assert_eq!(verdict, Poll::Ready(Verdict::ExpiredEarlier));
 }
 
 /// A caller may keep its old guard until it has a new one.
