@@ -1,7 +1,7 @@
 //! What a client sends on a new connection before any command.
 //!
 //! ```text
-//! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3
+//! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3, if the reply is a map
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
 //! [SELECT db], INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
 //!   [CLIENT ID, CLIENT SETNAME], SCRIPT LOAD x 7 (one write)
@@ -161,7 +161,8 @@ impl Handshake {
                     && field(reply, b"mode").map(text) != Some(b"cluster");
                 // some servers say `standalone` although they serve slots, so the client asks them
                 self.needs.cluster &= field(reply, b"mode").map(text) == Some(b"standalone");
-                self.settle(config, true, out);
+                // some servers accept `HELLO 3` but stay with RESP2, which has no maps
+                self.settle(config, matches!(reply, Value::Map(_)), out);
             }
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
                 self.authenticate(config, out);

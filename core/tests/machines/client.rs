@@ -106,6 +106,27 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
     }
 }
 
+/// Kvrocks without `resp3-enabled` accepts `HELLO 3`, but answers in RESP2. A subscription would make such a connection useless.
+#[test]
+fn a_waiter_subscribes_only_if_hello_is_answered_in_resp3() {
+    let flat = "*4\r\n$5\r\nproto\r\n:2\r\n$2\r\nid\r\n:42\r\n";
+    for (hello, subscribes) in [(HELLO, true), (flat, false), ("+OK\r\n", false)] {
+        let mut wire = Wire::new(config(1));
+        wire.connect();
+        wire.sent();
+        wire.receive(hello);
+        let handshake = commands(wire.sent().as_bytes());
+        wire.receive(&"+OK\r\n".repeat(handshake.len()));
+        wire.acquire();
+        wire.sent();
+        wire.receive("*3\r\n:0\r\n:500\r\n:17\r\n");
+        wire.to(at(200));
+        let sent = wire.sent();
+        assert_eq!(sent.contains("SUBSCRIBE"), subscribes, "{hello}");
+        assert!(sent.contains(script::ACQUIRE.sha), "{hello}");
+    }
+}
+
 #[test]
 fn a_refused_password_is_told_in_the_servers_words() {
     let words = "WRONGPASS invalid username-password pair or user is disabled.";
