@@ -243,7 +243,8 @@ impl CoreClient {
 
     /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
-    /// connection, and connects again after a pause.
+    /// connection, and connects again after a pause. If it has refused the old ones, requests stop failing at once, and wait for
+    /// the next connection.
     pub fn set_credentials(&mut self, now: Instant, node: NodeId, credentials: Credentials) {
         let now = self.locks.advance(now);
         let Some(link) = self.links.get_mut(node.index()) else {
@@ -261,8 +262,15 @@ impl CoreClient {
             self.scratch.clear();
             link.session.set_credentials(credentials);
             self.watch(node);
-        } else {
-            link.session.set_credentials(credentials);
+            return;
+        }
+        link.session.set_credentials(credentials);
+        let problem = self.locks.problem(node);
+        if link.phase == LinkPhase::Waiting && problem.is_some_and(|it| it.is_permanent()) {
+            // the server may accept these, so requests wait for the next connection, and it needs no long pause
+            let again = link.fail(now, false, &self.config.timing, &mut self.random);
+            self.link_timers.set(node.index(), again);
+            self.locks.handle_node(now, node, NodeState::Connecting);
         }
     }
 

@@ -690,6 +690,29 @@ fn credentials_that_change_during_a_handshake_are_used_after_it() {
     );
 }
 
+#[test]
+fn new_credentials_end_the_refusal_of_the_old_ones() {
+    let mut wire = Wire::new(with_password(None));
+    wire.connect();
+    wire.receive("-WRONGPASS invalid username-password pair\r\n");
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+    let new = Credentials {
+        username: None,
+        password: "fresh".into(),
+    };
+    wire.client.set_credentials(wire.now, node(0), new);
+    wire.acquire();
+    let events = wire.events();
+    let failed = |event: &_| matches!(event, Event::AcquireFailed(_));
+    assert!(!events.iter().any(failed), "{events:?}");
+    // a caller may answer each refusal with new credentials, so there is a short pause
+    wire.to(wire.now);
+    assert_eq!(wire.asked(), None);
+    wire.to(wire.now + millis(200));
+    wire.connect();
+    assert!(wire.sent().contains("fresh"));
+}
+
 /// A long member keeps the server from storing the counters as a plain list. The server may lose it, so it is sent again.
 #[test]
 fn a_client_that_takes_many_locks_pads_the_counters() {
