@@ -77,18 +77,20 @@ fn time(nanos: u64) -> Instant {
 unsafe extern "C" fn quorlock_new(
     names: *const *const c_char,
     count: usize,
-    random: *const [u8; 24],
+    random: Option<&[u8; 24]>,
     now: u64,
 ) -> Option<Box<CoreClient>> {
     // SAFETY: the caller passes `count` names
     let names = unsafe { items(names, count) };
+    if names.iter().any(|name| name.is_null()) {
+        return None;
+    }
     let nodes = names.iter().map(|name| {
         // SAFETY: each name ends with a zero byte
         let name = unsafe { CStr::from_ptr(*name) };
         NodeConfig::new(name.to_string_lossy())
     });
-    // SAFETY: the caller passes 24 bytes
-    let (id, seed) = unsafe { &*random }.split_at(16);
+    let (id, seed) = random?.split_at(16);
     let id = ClientId::from_random(id.try_into().ok()?);
     let seed = u64::from_ne_bytes(seed.try_into().ok()?);
     let client = CoreClient::new(Config::new(nodes, id, seed), time(now));
@@ -199,6 +201,9 @@ unsafe extern "C" fn quorlock_acquire(
     lease_ms: u32,
     wait_ms: u64,
 ) -> u64 {
+    if key_len > client.config().limits.key {
+        return NONE;
+    }
     // SAFETY: the caller passes a key of this length
     let key = unsafe { items(key, key_len) };
     let now = time(now);
@@ -310,7 +315,7 @@ mod tests {
     fn client() -> Box<CoreClient> {
         let name = c"a:1".as_ptr();
         // SAFETY: one name, and 24 bytes
-        let client = unsafe { quorlock_new(&raw const name, 1, &raw const RANDOM, 0) };
+        let client = unsafe { quorlock_new(&raw const name, 1, Some(&RANDOM), 0) };
         client.expect("a client")
     }
 
@@ -432,7 +437,29 @@ mod tests {
         // SAFETY: no reason
         unsafe { quorlock_disconnected(&mut client, 0, 0, null()) };
         // SAFETY: no names, and 24 bytes
-        assert!(unsafe { quorlock_new(null(), 0, &raw const RANDOM, 0) }.is_none());
+        assert!(unsafe { quorlock_new(null(), 0, Some(&RANDOM), 0) }.is_none());
+    }
+
+    #[test]
+    fn a_client_needs_names_and_random_bytes() {
+        let is_made = |name: *const c_char, random| {
+            // SAFETY: one name, which ends with a zero byte
+            unsafe { quorlock_new(&raw const name, 1, random, 0) }.is_some()
+        };
+        assert!(is_made(c"a".as_ptr(), Some(&RANDOM)));
+        assert!(!is_made(c"a".as_ptr(), None));
+        assert!(!is_made(null(), Some(&RANDOM)));
+    }
+
+    /// A copy of a huge key would end the process.
+    #[test]
+    fn a_key_that_is_too_long_is_refused_before_it_is_read() {
+        let mut client = client();
+        assert_ne!(acquire(&mut client, &[b'a'; 4_096]), NONE);
+        assert_eq!(acquire(&mut client, &[b'a'; 4_097]), NONE);
+        // SAFETY: the function must not read such a key
+        let lock = unsafe { quorlock_acquire(&mut client, 0, null(), usize::MAX, 1_000, 0) };
+        assert_eq!(lock, NONE);
     }
 
     #[test]
