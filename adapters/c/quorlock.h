@@ -2,9 +2,12 @@
  *
  * The caller reads and writes the sockets, and passes the time to each call. Two threads must not use a client at the
  * same time. All times are in nanoseconds, by one clock that never steps back and goes on while the machine is suspended,
- * such as CLOCK_BOOTTIME.
+ * such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says so, or if its length is 0.
  *
- * Build with `cargo build --release -p quorlock-c`, and link with target/release/libquorlock_c.a or .so. */
+ * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
+ *
+ * Build with `cargo build --release -p quorlock-c`. Link with target/release/libquorlock_c.a, or with
+ * `-L target/release -lquorlock_c` for the shared library. */
 #ifndef QUORLOCK_H
 #define QUORLOCK_H
 
@@ -24,13 +27,15 @@ enum quorlock_what {
     QUORLOCK_WRITE,          /* call quorlock_write for `conn` */
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
-    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client */
+    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client. A server grants
+                              * nothing in its first 11 s. `quorlock status` shows why a server does not vote */
     QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock. `at` may have
                               * passed; it is 0 if the lock has ended early, for example because its key was deleted */
-    QUORLOCK_RELEASED,       /* `lock` was released. `at` is UINT64_MAX if enough nodes have confirmed that. It is 0 if
-                              * the lock had ended before, for example because its key was deleted: then another client
-                              * may have held it during your work. Otherwise too few nodes have answered, and the key
-                              * may stay until `at` */
+    QUORLOCK_RELEASED,       /* `lock` was released. `at` is UINT64_MAX if no majority of nodes has the key any more.
+                              * It is 0 if the lock had ended before, for example because its key was deleted: then
+                              * another client may have held it during your work. (If a node is silent or a connection
+                              * breaks, the client may not notice a deleted key.) Otherwise too few nodes have answered,
+                              * and the key may stay until `at` */
     QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };
@@ -44,15 +49,17 @@ struct quorlock_output {
     uint64_t at;    /* UINT64_MAX: never */
 };
 
-/* Creates a client for `count` nodes. Their names must differ. `random` must be 24 new random bytes: clients with the
- * same bytes could hold a lock at the same time. Returns NULL if the configuration is not valid. */
+/* Creates a client for `count` nodes, from 1 to 64. Their names are UTF-8, and must differ. `random` must be 24 new random
+ * bytes: clients with the same bytes could hold a lock at the same time. Returns NULL if the configuration is not valid, or
+ * if the bytes do not look random. */
 struct quorlock *quorlock_new(const char *const *names, size_t count, const uint8_t random[24], uint64_t now);
+/* Frees a client, which may be NULL. This releases no lock: call quorlock_close first. */
 void quorlock_free(struct quorlock *client);
 /* Sets the user and the password for a node. Call it after quorlock_new for each node that needs a password, before the first
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. If servers refuse the login and too few others are left, requests for locks fail at
- * once. */
+ * once, until you set a new one. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.
@@ -60,19 +67,23 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Requests a lock with a lease of `lease_ms`, at most 10,000, and waits for up to `wait_ms`; with UINT64_MAX, without a
- * limit. Returns the id of the lock, or UINT64_MAX if the request is not valid: then no output follows. */
+/* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and waits for up to `wait_ms`; with UINT64_MAX, without a
+ * limit. With 0, the client tries once; that takes up to half of the lease if nodes are silent. A key has 1 to 4,096 bytes,
+ * and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of the lock, or UINT64_MAX if the request
+ * is not valid or the client is closed: then no output follows. */
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,
                           uint64_t wait_ms);
-/* Releases a lock. QUORLOCK_RELEASED follows. If the client does not hold the lock, returns -1, and stops waiting for it. */
+/* Releases a lock. QUORLOCK_RELEASED follows. If the client does not hold the lock, returns -1, and stops waiting for it.
+ * QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come for the lock, if that had happened before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
-/* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. */
+/* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. Only the first call counts. */
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 
 /* Passes the bytes for a connection to `sink` until none is left. `sink` returns how many bytes it has written, 0 if the
  * socket is full, or a negative number if it has failed. quorlock_write returns that negative number, or 0. After a full
  * socket, call quorlock_writable when it has room again. After a failure, call quorlock_disconnected, but only when
- * quorlock_write has returned: `sink` must not call any function of this client. */
+ * quorlock_write has returned: `sink` must not call any function of this client. It must also return: an exception ends
+ * the process. */
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 

@@ -199,7 +199,8 @@ pub enum Verdict<T> {
         until: T,
     },
     /// No quorum of nodes has our key any more. After a broken connection or an unknown error, the client can't tell whether the
-    /// release deleted the key or the key was gone before. It assumes that the release did.
+    /// release deleted the key or the key was gone before. It assumes that the release did. It also assumes that a silent node
+    /// still had the key.
     Verified,
 }
 

@@ -295,7 +295,7 @@ impl Locks {
     }
 
     /// Closes the client. Acquisitions fail with `Closed`, and held locks are released. [`Event::Closed`] follows when every node
-    /// has confirmed every release, or at `deadline`.
+    /// has confirmed every release, or at `deadline`. Only the first call counts.
     pub fn close(&mut self, now: Instant, deadline: Instant) {
         self.advance(now);
         if self.closing != Closing::No {
