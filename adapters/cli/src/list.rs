@@ -97,6 +97,11 @@ async fn locks_of(
     pattern: &[u8],
     is_cluster: bool,
 ) -> io::Result<Vec<Bytes>> {
+    if is_cluster {
+        // A node that is cut off from its cluster may have an old map of slots. It answers `SCAN`, but refuses any key.
+        let any_key: [&[u8]; 4] = [b"GETRANGE", b"quorlock:any", b"0", b"0"];
+        node.call(&any_key, is_owner).await??;
+    }
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
     loop {

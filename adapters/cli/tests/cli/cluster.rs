@@ -192,7 +192,7 @@ fn status_follows_a_key_to_a_new_primary() {
 
 /// A node that lacks the primary of some slot refuses all keys, but still serves commands without one.
 #[test]
-fn status_notices_that_the_cluster_is_down() {
+fn status_and_list_notice_that_the_cluster_is_down() {
     let _turn = turn::take();
     let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
     Connection::to(&node).add_slots(1..16_384);
@@ -201,6 +201,8 @@ fn status_notices_that_the_cluster_is_down() {
         Connection::to(&node).order(&["ACL", "SETUSER", "default", right]);
         let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
         assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
+        let list = outcome(quorlock_on("list", &[node.url()], &["--cluster"]));
+        assert!(list.stderr.contains("CLUSTERDOWN"), "{}", list.stderr);
     }
 }
 
