@@ -82,6 +82,27 @@ pub(crate) async fn connect(
     }
 }
 
+/// Like [`connect`], but gives up at `until`. Then the error says whether the name server or the node is slow.
+pub(crate) async fn connect_until(
+    runtime: &Arc<dyn Runtime>,
+    lookups: &Lookups,
+    address: &Address,
+    until: Option<Instant>,
+) -> io::Result<Box<dyn Stream>> {
+    let connecting = connect(runtime, lookups, address);
+    let Some(until) = until else {
+        return connecting.await;
+    };
+    let left = until.saturating_duration_since(runtime.now());
+    let result = within(&**runtime, left, connecting).await;
+    result.map_err(|_| match address {
+        Address::Tcp { host, port, .. } if lookups.is_open(&(host.clone(), *port)) => {
+            io::Error::other("the name server did not answer in time")
+        }
+        Address::Tcp { .. } | Address::Unix(_) => io::Error::other("it took too long to connect"),
+    })?
+}
+
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
@@ -96,6 +117,10 @@ struct Lookup {
 }
 
 impl Lookups {
+    fn is_open(&self, name: &(String, u16)) -> bool {
+        locked(&self.0).contains_key(name)
+    }
+
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.
     async fn resolve(
         &self,

@@ -36,8 +36,8 @@ const LOGIN_PAUSE: Duration = Duration::from_millis(200);
 /// A request for new credentials has failed if it takes longer than this.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The upper limit for [`Login::renew_after`].
-const LOGIN_LIMIT: Duration = Duration::from_hours(24 * 365);
+/// No timer is set further ahead than this.
+const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
 
 /// The address that sentinels have named, and a future that is ready when the node has moved to another one.
 type Moved = (Address, BoxFuture<'static, io::Error>);
@@ -134,13 +134,16 @@ impl Transport {
         &self.target
     }
 
-    /// Starts to connect, and drops an existing connection.
+    /// Starts to connect, and drops an existing connection. The core gives up after `timeout`.
     pub(crate) fn connect(
         &mut self,
         conn: Conn,
         runtime: &Arc<dyn Runtime>,
         provider: Option<&Provider>,
+        timeout: Duration,
     ) {
+        // give up a little earlier, because the core does not know what is slow
+        let until = (timeout < LONGEST_TIMER).then(|| runtime.now() + timeout / 50 * 49);
         self.disconnect();
         self.conn = Some(conn);
         let provider = provider.cloned();
@@ -153,7 +156,9 @@ impl Transport {
                 Some(provider) => Some(provider.login().await?),
                 None => None,
             };
-            let (stream, watch) = target.connect_watched(&runtime, &newest, &lookups).await?;
+            let (stream, watch) = target
+                .connect_watched(&runtime, &newest, &lookups, until)
+                .await?;
             let moved =
                 watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
             Ok((stream, moved, login))
@@ -242,7 +247,7 @@ impl Transport {
         };
         if let (Some(after), Some((provider, runtime))) = (login.renew_after, &self.provider) {
             let (provider, runtime) = (provider.clone(), Arc::clone(runtime));
-            let mut pause = after.clamp(LOGIN_PAUSE, LOGIN_LIMIT);
+            let mut pause = after.clamp(LOGIN_PAUSE, LONGEST_TIMER);
             self.renewing = Some(Box::pin(async move {
                 loop {
                     runtime.timer(runtime.now() + pause).await;

@@ -4,10 +4,11 @@ use core::fmt;
 use core::pin::pin;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::{Either, select};
 
-use crate::address::{Address, Lookups, connect};
+use crate::address::{Address, Lookups, connect_until};
 use crate::runtime::{Runtime, Stream};
 use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
 use crate::tls::Tls;
@@ -52,27 +53,31 @@ impl Target {
     /// # Errors
     /// The node can't be reached, or no sentinel knows its address.
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
+        let (newest, lookups) = Default::default();
         let (stream, _) = self
-            .connect_watched(runtime, &NewestPrimary::default(), &Lookups::default())
+            .connect_watched(runtime, &newest, &lookups, None)
             .await?;
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect). If sentinels have found the node, also returns its address, and a watch that says when it
-    /// moves.
+    /// Like [`connect`](Self::connect), but waits for the node only `until` this time. If sentinels have found the node, also
+    /// returns its address, and a watch that says when it moves.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
         lookups: &Lookups,
+        until: Option<Instant>,
     ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
         match self {
-            Self::Fixed(address) => Ok((connect(runtime, lookups, address).await?, None)),
+            Self::Fixed(address) => {
+                Ok((connect_until(runtime, lookups, address, until).await?, None))
+            }
             Self::Watched(sentinels) => {
                 let mut watch = sentinels.find(runtime, newest, lookups).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
                 // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-                let connecting = connect(runtime, lookups, &primary);
+                let connecting = connect_until(runtime, lookups, &primary, until);
                 let connected = match select(pin!(connecting), pin!(watch.moved())).await {
                     Either::Left((connected, _)) => connected,
                     Either::Right((moved, _)) => return Err(moved),

@@ -200,8 +200,8 @@ impl Tls {
         match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
-                "the server does not answer the TLS handshake: it may be frozen or overloaded. If this \
-                 port has no TLS, use redis:// or redis+sentinel://",
+                "the server does not answer the TLS handshake: it may be frozen or overloaded, or the \
+                 network may drop packets. If this port has no TLS, use redis:// or redis+sentinel://",
             )),
             Err(error) => Err(explained(error)),
         }

@@ -396,6 +396,18 @@ fn a_client_follows_a_failover_while_it_connects() {
     assert!(waited < Duration::from_secs(2), "{waited:?}");
 }
 
+/// The node has the name of its first sentinel, which is healthy.
+#[test]
+fn the_error_names_a_primary_whose_host_is_silent() {
+    let _turn = turn::take();
+    let primary = vanished_primary();
+    let sentinel = sentinel_of(&primary, 1, &Options::new());
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    let error = smol::block_on(client.ready(Duration::from_secs(6))).unwrap_err();
+    let words = format!("primary {}: it took too long", primary.address());
+    assert!(error.to_string().contains(&words), "{error}");
+}
+
 mod with_resp3 {
     use super::a_replica_that_accepts_writes_grants_nothing;
 

@@ -241,6 +241,20 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
     block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
 }
 
+#[test]
+fn the_error_blames_a_silent_name_server() {
+    let client = with_slow_names(Duration::from_hours(1)).nodes(["redis://orders"]);
+    let ready = block_on(
+        client
+            .unwrap()
+            .build()
+            .unwrap()
+            .ready(Duration::from_secs(6)),
+    );
+    let error = ready.unwrap_err().to_string();
+    assert!(error.contains("the name server did not answer"), "{error}");
+}
+
 /// The client waits 4 s for a sentinel, and needs two lookups to reach the primary.
 #[test]
 fn a_lookup_may_take_longer_than_the_wait_for_a_sentinel() {
