@@ -14,7 +14,7 @@ use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
-use crate::observer::{KeyLine, Observer, text};
+use crate::observer::{CLUSTER_DOWN, KeyLine, Observer, text};
 use crate::report::complain;
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
@@ -99,8 +99,11 @@ async fn locks_of(
 ) -> io::Result<Vec<Bytes>> {
     if is_cluster {
         // A node that is cut off from its cluster may have an old map of slots. It answers `SCAN`, but refuses any key.
-        let any_key: [&[u8]; 4] = [b"GETRANGE", b"quorlock:any", b"0", b"0"];
-        node.call(&any_key, is_owner).await??;
+        let probe: [&[u8]; 4] = [b"GETRANGE", b"quorlock:probe", b"0", b"0"];
+        let error = node.call(&probe, |reply| reply.as_error().map(text));
+        if let Some(line) = error.await?.filter(|line| line.starts_with(CLUSTER_DOWN)) {
+            return Err(io::Error::other(line));
+        }
     }
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");

@@ -20,6 +20,9 @@ use crate::exit::Failed;
 use crate::nodes::{NodeGroup, PasswordFile};
 use crate::report::{KeyNames, Millis, complain, span};
 
+/// The error of a node that refuses all keys. Another `CLUSTERDOWN` concerns only one slot.
+pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
 /// How many digits of an owner tell one client from another.
 const ID: usize = 8;
 
@@ -142,14 +145,14 @@ impl Observer {
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
+        // the client gives up on a connection a little before its timeout
+        let has_timed_out = began.elapsed() >= timing.connect_timeout / 10 * 9;
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(
                 "some hash slots have no primary, or the cluster announces no address for a primary, or this \
                  user lacks the right +cluster|slots",
             );
-        } else if began.elapsed() >= timing.connect_timeout
-            && voting.count() < client.votes_needed()
-        {
+        } else if has_timed_out && voting.count() < client.votes_needed() {
             complain("some nodes have not answered: if they are far away, give a longer --wait");
         }
         Ok(Self {

@@ -15,7 +15,7 @@ use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
-use crate::observer::{Holding, KeyLine, Observer, text};
+use crate::observer::{CLUSTER_DOWN, Holding, KeyLine, Observer, text};
 use crate::report::{Millis, NodeLine, Readiness, complain};
 
 /// One line of the output. In JSON, `event` is the name of the variant.
@@ -125,7 +125,7 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
     /// Shows that Redis 6 refuses writes, if the user may run `SET`. Changes nothing, because there is no such key.
     const WRITE: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
     const CODES: [&str; 6] = [
-        "CLUSTERDOWN The cluster is down",
+        CLUSTER_DOWN,
         "ERR Could not find scripting engine",
         "MISCONF",
         "NOREPLICAS",

@@ -11,6 +11,7 @@ use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
 use std::fs;
 use std::io::{self, Read, Write};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -71,6 +72,16 @@ impl Server {
     #[must_use]
     pub fn start(options: &Options) -> Self {
         Self::start_trusted(options, restart_check(), deployment::MAX_TTL)
+    }
+
+    /// A server whose host seems to be gone. It neither accepts nor refuses a connection, because its queue of new connections is
+    /// full.
+    #[must_use]
+    pub fn start_vanished() -> Self {
+        let server = Self::start(&Options::new().with_line("tcp-backlog 1"));
+        server.pause();
+        while TcpStream::connect_timeout(&server.address(), Duration::from_millis(200)).is_ok() {}
+        server
     }
 
     /// As [`start`](Self::start), but clients with a restart check do not let it vote at first.

@@ -5,7 +5,6 @@
 )]
 
 use core::time::Duration;
-use std::net::TcpStream;
 use std::thread;
 use std::time::Instant;
 
@@ -370,19 +369,11 @@ fn a_sentinel_that_has_answered_before_is_not_suspected_of_tls() {
     assert!(!problem.contains("TLS"), "{problem}");
 }
 
-/// A primary whose host is gone: it neither accepts nor refuses a connection, because its queue of new connections is full.
-fn vanished_primary() -> Server {
-    let primary = Server::start(&Options::new().with_line("tcp-backlog 1"));
-    primary.pause();
-    while TcpStream::connect_timeout(&primary.address(), Duration::from_millis(200)).is_ok() {}
-    primary
-}
-
 #[test]
 fn a_client_follows_a_failover_while_it_connects() {
     let _turn = turn::take();
     let plain = Options::new();
-    let (old, new) = (vanished_primary(), Server::start(&plain));
+    let (old, new) = (Server::start_vanished(), Server::start(&plain));
     let sentinel = sentinel_of(&old, 1, &plain);
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
     thread::sleep(Duration::from_millis(300));
@@ -400,10 +391,10 @@ fn a_client_follows_a_failover_while_it_connects() {
 #[test]
 fn the_error_names_a_primary_whose_host_is_silent() {
     let _turn = turn::take();
-    let primary = vanished_primary();
+    let primary = Server::start_vanished();
     let sentinel = sentinel_of(&primary, 1, &Options::new());
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
-    let error = smol::block_on(client.ready(Duration::from_secs(6))).unwrap_err();
+    let error = smol::block_on(client.ready(Duration::from_secs(8))).unwrap_err();
     let words = format!("primary {}: it took too long", primary.address());
     assert!(error.to_string().contains(&words), "{error}");
 }

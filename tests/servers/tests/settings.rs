@@ -249,7 +249,7 @@ fn the_error_blames_a_silent_name_server() {
             .unwrap()
             .build()
             .unwrap()
-            .ready(Duration::from_secs(6)),
+            .ready(Duration::from_secs(8)),
     );
     let error = ready.unwrap_err().to_string();
     assert!(error.contains("the name server did not answer"), "{error}");

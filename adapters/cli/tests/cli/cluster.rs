@@ -206,6 +206,19 @@ fn status_and_list_notice_that_the_cluster_is_down() {
     }
 }
 
+/// `list` reads this key to see whether the cluster is down.
+#[test]
+fn list_goes_on_if_the_slot_of_its_probe_has_no_primary() {
+    let _turn = turn::take();
+    let node = whole_cluster(Options::new().with_line("cluster-require-full-coverage no"));
+    let job = ["--cluster", "--every", "1h", "job", "true"];
+    assert_eq!(outcome(quorlock_on("run", &[node.url()], &job)).code(), 0);
+    let slot = slot_of(&node, "quorlock:probe").to_string();
+    Connection::to(&node).order(&["CLUSTER", "DELSLOTS", &slot]);
+    let list = outcome(quorlock_on("list", &[node.url()], &["--cluster"]));
+    assert!(list.stdout.contains("`job`: done"), "{}", list.stderr);
+}
+
 /// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
 #[test]
 fn no_command_starts_if_the_announced_address_can_not_be_reached() {

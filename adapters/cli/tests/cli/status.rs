@@ -62,6 +62,14 @@ fn it_needs_no_quorum_and_ends_in_time() {
     assert_eq!(all("key", &answers)[0]["state"], "unknown");
 }
 
+#[test]
+fn a_host_that_does_not_answer_may_need_a_longer_wait() {
+    let _turn = turn::take();
+    let server = Server::start_vanished();
+    let told = status(&[server.url()], &[]);
+    assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
+}
+
 /// `quorlock run` accepts these settings.
 #[test]
 fn replicas_need_no_longer_wait() {
