@@ -7,7 +7,7 @@
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
  *
  * Build with `cargo build --release -p quorlock-c`. Link with target/release/libquorlock_c.a, or with
- * `-L target/release -lquorlock_c` for the shared library. */
+ * `-L target/release -lquorlock_c` for the shared library; then install that library, or set LD_LIBRARY_PATH. */
 #ifndef QUORLOCK_H
 #define QUORLOCK_H
 
@@ -59,7 +59,7 @@ void quorlock_free(struct quorlock *client);
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. If servers refuse the login and too few others are left, requests for locks fail at
- * once, until you set a new one. */
+ * once. After you have set the right password, that may go on for up to 2 s. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.
@@ -74,7 +74,7 @@ struct quorlock_output quorlock_poll(struct quorlock *client);
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,
                           uint64_t wait_ms);
 /* Releases a lock. QUORLOCK_RELEASED follows. If the client does not hold the lock, returns -1, and stops waiting for it.
- * QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come for the lock, if that had happened before this call. */
+ * QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if the lock was lost or the request failed before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
 /* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. Only the first call counts. */
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
@@ -82,8 +82,8 @@ void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 /* Passes the bytes for a connection to `sink` until none is left. `sink` returns how many bytes it has written, 0 if the
  * socket is full, or a negative number if it has failed. quorlock_write returns that negative number, or 0. After a full
  * socket, call quorlock_writable when it has room again. After a failure, call quorlock_disconnected, but only when
- * quorlock_write has returned: `sink` must not call any function of this client. It must also return: an exception ends
- * the process. */
+ * quorlock_write has returned: `sink` must not call any function of this client. It must not throw an exception or call
+ * longjmp. `context` may be NULL. */
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 

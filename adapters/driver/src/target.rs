@@ -60,7 +60,7 @@ impl Target {
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect), but waits for the node only `until` this time. If sentinels have found the node, also
+    /// Like [`connect`](Self::connect), but stops waiting for the node at `until`. If sentinels have found the node, also
     /// returns its address, and a watch that says when it moves.
     pub(crate) async fn connect_watched(
         &self,

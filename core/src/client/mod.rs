@@ -243,8 +243,8 @@ impl CoreClient {
 
     /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
-    /// connection, and connects again after a pause. If it has refused the old ones, requests stop failing at once, and wait for
-    /// the next connection.
+    /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait
+    /// for the next connection instead of failing at once.
     pub fn set_credentials(&mut self, now: Instant, node: NodeId, credentials: Credentials) {
         let now = self.locks.advance(now);
         let Some(link) = self.links.get_mut(node.index()) else {
@@ -267,7 +267,7 @@ impl CoreClient {
         link.session.set_credentials(credentials);
         let problem = self.locks.problem(node);
         if link.phase == LinkPhase::Waiting && problem.is_some_and(|it| it.is_permanent()) {
-            // the server may accept these, so requests wait for the next connection, and it needs no long pause
+            // the server may accept these; if it has another reason to refuse us, the next handshake shows that again
             let again = link.fail(now, false, &self.config.timing, &mut self.random);
             self.link_timers.set(node.index(), again);
             self.locks.handle_node(now, node, NodeState::Connecting);

@@ -40,7 +40,7 @@ const CALM: Duration = Duration::from_secs(10);
 /// The state of a node's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
-    /// The node was never reached, and is being connected. Rounds wait for it.
+    /// The node is being connected for the first time, or with new credentials. Rounds wait for it.
     Connecting,
     /// The node can't be reached. Rounds count it as failed at once.
     Down(Problem),
