@@ -100,7 +100,7 @@ mod tests {
             (None, Some(1_000_000), 1_002_000),
             (Some(7), Some(1_000_000), 1_002_000),
             (Some(9_000_000), Some(1_000_000), 9_000_001),
-            (Some(u64::MAX), Some(u64::MAX), FencingToken::MAX.get()),
+            (Some(u64::MAX), Some(u64::MAX), 9_007_199_254_740_991),
         ];
         for (seen, clock, token) in table {
             let proposed = Fencing::On.propose(seen, clock);

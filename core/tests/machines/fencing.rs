@@ -1,7 +1,7 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
 use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
-use quorlock_core::event::AcquireFailure;
+use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::{
     AcquireRequest, Config, Event, Fencing, FencingToken, Problem, Quorum, Ttl, Wait,
 };
@@ -618,6 +618,50 @@ fn a_node_with_another_owner_is_not_released() {
     world.answer(1, &count, Said::Done);
     let lock = acquired(world.event()).lock;
     world.answer(2, &script, held(500));
+    world.set.release(world.now, lock).unwrap();
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
+}
+
+/// The slowest node answers after the grant. Its `ZADD` succeeds whether or not its `SET` has.
+#[test]
+fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
+    for (answer, has_key) in [(Said::Done, true), (held(500), false)] {
+        let mut world = world_of(&[0, 0, 0], true);
+        let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+        let lock = world.set.acquire(world.now, request).unwrap();
+        let [_, set, count] =
+            [Operation::Clock, Operation::Set, Operation::Count].map(|it| world.command(it));
+        world.answer(0, &count, Said::Done);
+        world.answer(1, &count, Said::Done);
+        acquired(world.event());
+        world.now = at(500);
+        world.answer(2, &set, answer);
+        world.answer(2, &count, Said::Done);
+        world.set.release(world.now, lock).unwrap();
+        let release = world.command(Operation::Release);
+        assert_eq!(release.to.contains(node(2)), has_key);
+        world.run_to(5_000);
+        let Event::Released(released) = world.event() else {
+            panic!("no verdict")
+        };
+        let Verdict::Unverified { until } = released.verdict else {
+            panic!("{released:?}")
+        };
+        // the node may have set the key only just before its answer
+        assert_eq!(until >= at(10_500), has_key, "{until:?}");
+    }
+}
+
+/// Unlike a script that follows `SET`, a script alone has taken nothing if it refuses our token.
+#[test]
+fn a_node_whose_script_refuses_our_token_late_is_not_released() {
+    let mut world = world(&[0, 0, 0]);
+    let lock = world.acquire(Wait::Try);
+    let script = world.command(Operation::Acquire);
+    world.answer(0, &script, Said::Done);
+    world.answer(1, &script, Said::Done);
+    acquired(world.event());
+    world.answer(2, &script, Said::TokenTooLow(EPOCH + 2 * MARGIN));
     world.set.release(world.now, lock).unwrap();
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
 }

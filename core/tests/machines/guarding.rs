@@ -539,6 +539,29 @@ fn one_slow_clock_does_not_cost_the_quorum() {
     }
 }
 
+/// If the two clocks are wrong, their nodes have lost keys. Then they must not form a quorum with one other node.
+#[test]
+fn half_of_the_clocks_do_not_clear_a_clock_that_is_ahead() {
+    let mut world = guarded(4, RestartCheck::Uptime);
+    for (index, ahead) in [0, HOUR_US, 0, HOUR_US].into_iter().enumerate() {
+        connect_ahead(&mut world, index, ahead, 9_999);
+    }
+    world.down(0);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    let voters = [0, 1, 2, 3].map(|index| world.set.problem(node(index)).is_none());
+    assert_eq!(voters, [true, false, true, false]);
+}
+
+#[test]
+fn one_clock_does_not_clear_itself() {
+    let mut world = guarded(2, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    connect_ahead(&mut world, 1, HOUR_US, 9_999);
+    world.down(0);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    assert!(world.set.problem(node(1)).is_some());
+}
+
 #[test]
 fn a_quarantine_that_is_over_does_not_keep_a_clock_from_being_cleared() {
     for jumper in [1, 2] {
