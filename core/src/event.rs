@@ -297,7 +297,7 @@ pub enum Holder {
     Blocked(Option<Duration>),
     /// A job is done, and a quorum of nodes has marked it. No client gets the lock for this long.
     Done(Duration),
-    /// No owner has a quorum, and none would have one even if all silent nodes had its key. The known keys do not block the lock.
+    /// A quorum of nodes has no key.
     Free,
     /// A quorum of nodes has the key of this owner.
     Held {
@@ -338,6 +338,9 @@ impl Inspected {
                     left: last.filter(|left| *left < Duration::MAX),
                 }
             }
+            _ if stored().filter(|lock| lock.owner.is_none()).count() >= self.needed => {
+                Holder::Free
+            }
             _ if most + unanswered < self.needed => {
                 let keys = stored().filter(|lock| lock.owner.is_some());
                 let mut leases: Vec<_> = keys.map(|it| it.left.unwrap_or(Duration::MAX)).collect();
@@ -347,7 +350,7 @@ impl Inspected {
                 leases
                     .into_iter()
                     .nth_back(spare)
-                    .map_or(Holder::Free, |left| {
+                    .map_or(Holder::Unknown, |left| {
                         Holder::Blocked((left < Duration::MAX).then_some(left))
                     })
             }
@@ -446,6 +449,26 @@ mod tests {
                 user_data: 0,
                 needed: 2,
                 nodes,
+            };
+            assert_eq!(found.holder(), holder, "{found:?}");
+        }
+    }
+
+    /// The keys on two of four nodes are no quorum, but they block the lock.
+    #[test]
+    fn a_lock_is_free_only_if_a_quorum_has_no_key() {
+        let free = || Ok(StoredLock::default());
+        let silent = || Err(CommandError::ConnectionLost);
+        for (others, holder) in [
+            ([free(), silent()], Holder::Free),
+            ([silent(), silent()], Holder::Unknown),
+            ([Ok(stored("a", 1)), silent()], Holder::Unknown),
+        ] {
+            let answers = [free(), free()].into_iter().chain(others);
+            let found = Inspected {
+                user_data: 0,
+                needed: 3,
+                nodes: (0..).filter_map(NodeId::new).zip(answers).collect(),
             };
             assert_eq!(found.holder(), holder, "{found:?}");
         }

@@ -1,13 +1,13 @@
 //! `quorlock list`: which locks are held.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quorlock_resp::{Items, Value};
-use quorlock_tokio::{Holder, Owner, Warning};
+use quorlock_tokio::{Holder, Owner, Problem, Warning};
 
 use crate::args::ListArgs;
 use crate::client::block_on;
@@ -38,14 +38,22 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers = observer.ask_all(|node| locks_of(node, pattern, is_cluster));
+            // a seed may have given the client an old map of slots
+            let seeds = observer.ask_other_seeds(async |mut seed| cluster_error(&mut seed).await);
+            let (answers, seeds) = join(answers, seeds).await;
             // several nodes have the same lock
-            let (mut keys, mut unread) = (BTreeSet::new(), Vec::new());
-            for (node, answer) in answers.await {
+            let (mut keys, mut unread) = (BTreeSet::new(), BTreeMap::new());
+            for (node, answer) in answers {
                 match answer {
                     Ok(found) => keys.extend(found),
-                    Err(error) => unread.push(format!("{node}: {error}")),
+                    Err(error) => _ = unread.insert(node, error.to_string()),
                 }
             }
+            unread.extend(
+                seeds
+                    .into_iter()
+                    .filter_map(|(seed, it)| Some((seed, it.ok()??))),
+            );
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = if is_cluster { 1 } else { client.votes_needed() };
@@ -53,7 +61,15 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
                 if let Some(warning @ Warning::InCluster) = node.warning {
                     complain(format_args!("{}: {warning}", node.name));
                 }
+                // such a node may have forgotten a lock whose holder still acts
+                if let Some(problem @ Problem::Quarantined(_)) = node.problem {
+                    unread.entry(node.name).or_insert(problem.to_string());
+                }
             }
+            let mut unread: Vec<_> = unread
+                .iter()
+                .map(|(node, why)| format!("{node}: {why}"))
+                .collect();
             if !client.knows_all_slots() {
                 unread.push("the primary of some hash slots is not known".to_owned());
             }
@@ -97,13 +113,8 @@ async fn locks_of(
     pattern: &[u8],
     is_cluster: bool,
 ) -> io::Result<Vec<Bytes>> {
-    if is_cluster {
-        // A node that is cut off from its cluster may have an old map of slots. It answers `SCAN`, but refuses any key.
-        let probe: [&[u8]; 4] = [b"GETRANGE", b"quorlock:probe", b"0", b"0"];
-        let error = node.call(&probe, |reply| reply.as_error().map(text));
-        if let Some(line) = error.await?.filter(|line| line.starts_with(CLUSTER_DOWN)) {
-            return Err(io::Error::other(line));
-        }
+    if is_cluster && let Some(line) = cluster_error(&mut node).await? {
+        return Err(io::Error::other(line));
     }
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
@@ -133,6 +144,14 @@ async fn locks_of(
         }
         cursor = next;
     }
+}
+
+/// The error of a node that is cut off from its cluster. Such a node may have an old map of slots. It answers `SCAN`, but refuses
+/// any key.
+async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
+    let probe: [&[u8]; 4] = [b"GETRANGE", b"quorlock:probe", b"0", b"0"];
+    let error = node.call(&probe, |reply| reply.as_error().map(text));
+    Ok(error.await?.filter(|line| line.starts_with(CLUSTER_DOWN)))
 }
 
 /// Reads a reply to `GETRANGE`: whether the value is an owner.

@@ -220,13 +220,31 @@ impl Observer {
         join_all(self.client.nodes().into_iter().map(ask_node)).await
     }
 
+    /// Like [`ask_all`](Self::ask_all), for the seeds of a cluster that the client does not use as nodes.
+    pub(crate) async fn ask_other_seeds<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        ask: impl Fn(AdminConnection) -> F,
+    ) -> Vec<(String, io::Result<T>)> {
+        let nodes = self.client.nodes();
+        let is_other = |url: &&NodeUrl| nodes.iter().all(|node| node.name != url.name());
+        let ask_seed = async |url: &NodeUrl| {
+            let answer = self.open(url.clone()).and_then(&ask).await;
+            (url.name().to_owned(), answer)
+        };
+        join_all(self.urls.iter().filter(is_other).map(ask_seed)).await
+    }
+
     /// Opens a new connection to a node, unless the client knows that it can't be used.
     async fn connect(&self, node: &NodeStatus) -> io::Result<AdminConnection> {
         let url = match &node.problem {
             None | Some(Problem::Quarantined(_)) => self.url(&node.name),
             Some(problem) => return Err(io::Error::other(problem.to_string())),
         };
-        let mut url = url.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        let url = url.ok_or_else(|| io::Error::other("its address is unknown"))?;
+        self.open(url).await
+    }
+
+    async fn open(&self, mut url: NodeUrl) -> io::Result<AdminConnection> {
         if let Some(file) = &self.password {
             // the password may have changed since the command has started
             url.set_credentials(file.read()?);

@@ -206,6 +206,22 @@ fn status_and_list_notice_that_the_cluster_is_down() {
     }
 }
 
+/// Such a seed may have given the client an old map of slots, even if it is no primary itself.
+#[test]
+fn list_notices_a_seed_that_is_cut_off() {
+    let _turn = turn::take();
+    let primary = whole_cluster(Options::new());
+    let seed = Server::start(&Options::new().with_line("cluster-enabled yes"));
+    let mut connection = Connection::to(&seed);
+    connection.add_slots(1..16_384);
+    // so the client gets its map from the primary
+    connection.order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
+    let seeds = [primary.url(), seed.url()];
+    let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
+    assert_eq!(list.code(), 69, "{}", list.stderr);
+    assert!(list.stderr.contains("CLUSTERDOWN"), "{}", list.stderr);
+}
+
 /// `list` reads this key to see whether the cluster is down.
 #[test]
 fn list_goes_on_if_the_slot_of_its_probe_has_no_primary() {

@@ -313,6 +313,28 @@ fn unlock_needs_no_votes() {
     assert_eq!(told.code(), 0, "{}", told.stderr);
 }
 
+/// The two other nodes may have the mark of a job, which would block the lock.
+#[test]
+fn unlock_fails_if_it_reaches_only_two_of_four_nodes() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(4);
+    fleet[2].kill();
+    fleet[3].kill();
+    let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+}
+
+/// A holder may go on for a while, although the server has forgotten its lock.
+#[test]
+fn the_list_of_a_young_node_may_be_incomplete() {
+    let _turn = turn::take();
+    let server = Server::start_young(&Options::new());
+    let arguments = ["--restart-check", "uptime"];
+    let told = outcome(quorlock_on("list", &[server.url()], &arguments));
+    assert_eq!(told.code(), 69, "{}", told.stderr);
+    assert!(told.stderr.contains("in quarantine"), "{}", told.stderr);
+}
+
 #[test]
 fn unlock_says_why_it_fails_on_a_full_server() {
     let _turn = turn::take();
