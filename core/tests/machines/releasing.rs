@@ -1,7 +1,7 @@
 //! Tests releases, and handovers to another waiter or client.
 
 use bytes::BytesMut;
-use quorlock_core::commands::{Operation, ServerInfo};
+use quorlock_core::commands::{Instruction, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
     AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, Owner, Problem,
@@ -625,6 +625,27 @@ fn a_mark_lasts_as_long_as_a_server_can_keep_it() {
     world.set.finish(world.now, lock, year).unwrap();
     let mark = world.command(Operation::HandOver);
     assert_eq!((mark.owner, mark.ttl), (Owner::DONE, Ttl::MAX));
+}
+
+/// A mark must also get to a node that lacks our key. And waiting hosts must be able to see one that is sent late.
+#[test]
+fn a_late_mark_needs_no_key_and_lasts_for_most_of_its_span() {
+    for (span, lasts) in [(800, 600), (60_000, 2_000)] {
+        let mut world = World::new(1);
+        let lock = world.hold();
+        world.set.finish(world.now, lock, millis(span)).unwrap();
+        let mark = world.command(Operation::HandOver);
+        world.down(0);
+        world.answer(0, &mark, Said::ConnectionLost);
+        world.now = at(span - 100);
+        world.ready(0);
+        let again = world.command(Operation::HandOver);
+        assert_eq!(again.ttl.as_millis(), lasts);
+        let Instruction::HandOver { adopts, .. } = again.instruction else {
+            panic!("{again:?}")
+        };
+        assert!(!adopts);
+    }
 }
 
 /// Node 2 has not granted the lock. The second attempt there finds the mark of the first one, and not the key of a waiter.
