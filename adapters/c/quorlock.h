@@ -59,7 +59,7 @@ void quorlock_free(struct quorlock *client);
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. If servers refuse the login and too few others are left, requests for locks fail at
- * once. After you have set the right password, that may go on for up to 2 s. */
+ * once. Requests may still fail for about 2 s after you have set the right password. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.

@@ -277,7 +277,7 @@ pub(crate) enum Action {
     /// Reads the names of all keys in the database of the nodes, page by page. Also shows jobs that are done (`quorlock run
     /// --every`).
     ///
-    /// Exit status: 0 the list is complete; 64 bad arguments; 69 too few nodes could be read.
+    /// Exit status: 0 the list is complete; 64 bad arguments; 69 it may be incomplete.
     List(ListArgs),
     /// Show who holds the lock KEY, and how that changes.
     ///

@@ -38,7 +38,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers = observer.ask_all(|node| locks_of(node, pattern, is_cluster));
-            // a seed may have given the client an old map of slots
+            // a seed that is cut off may have given the client an old map of slots
             let seeds = observer.ask_other_seeds(async |mut seed| cluster_error(&mut seed).await);
             let (answers, seeds) = join(answers, seeds).await;
             // several nodes have the same lock
@@ -76,7 +76,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             if unread.len() >= quorum {
                 let unread = unread.join("; ");
                 complain(format_args!(
-                    "the list may be incomplete, because too few nodes could be read: {unread}"
+                    "the list may be incomplete, because too few nodes could be read and trusted: {unread}"
                 ));
                 exit = Exit::UNAVAILABLE;
             }

@@ -69,7 +69,7 @@ pub(crate) fn status(
             if unlock {
                 let former = status;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
-                kept = why_kept(&former, &status);
+                kept = why_kept(&former, &status, client.votes_needed());
                 if former.holder == Holder::Free {
                     complain("the lock was free already");
                 }
@@ -173,13 +173,18 @@ fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     }
 }
 
-/// Why the former holder may still have the lock after `unlock`; `None` if it does not have it.
-fn why_kept(former: &LockStatus, now: &LockStatus) -> Option<&'static str> {
+/// Why the former holder may still have the lock after `unlock`; `None` if it does not have it. A quorum is `needed` nodes.
+fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'static str> {
+    // new keys are those of waiters that compete for the lock
+    let old_keys = owners(now)
+        .filter(|it| owners(former).any(|old| old == *it))
+        .count();
+    let answers = now.nodes.iter().filter(|(_, it)| it.is_ok()).count();
     let is_kept = match (&former.holder, &now.holder) {
         (_, Holder::Free) => false,
-        // new keys are those of waiters that compete for the lock
-        (_, Holder::Blocked(_)) => owners(now).any(|it| owners(former).any(|old| old == it)),
-        (Holder::Unknown, _) | (_, Holder::Unknown) | (Holder::Done(_), Holder::Done(_)) => true,
+        (_, Holder::Blocked(_)) => old_keys > 0,
+        (Holder::Unknown, _) | (Holder::Done(_), Holder::Done(_)) => true,
+        (_, Holder::Unknown) => answers - old_keys < needed,
         (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,
         (Holder::Blocked(_) | Holder::Free | Holder::Done(_) | Holder::Held { .. }, _) => false,
     };
@@ -275,6 +280,8 @@ impl fmt::Display for StatusLine {
 
 #[cfg(test)]
 mod tests {
+    use quorlock_tokio::StoredLock;
+
     use super::*;
 
     fn of_one_node(holder: Holder) -> LockStatus {
@@ -286,7 +293,7 @@ mod tests {
     /// Without an answer to the first read, the command can't tell a new holder from the former one.
     #[test]
     fn unlock_fails_if_only_the_last_read_shows_a_holder() {
-        let after_silence = |now| why_kept(&of_one_node(Holder::Unknown), &of_one_node(now));
+        let after_silence = |now| why_kept(&of_one_node(Holder::Unknown), &of_one_node(now), 1);
         let (owner, left) = (Bytes::from("owner"), None);
         for now in [
             Holder::Held { owner, left },
@@ -295,5 +302,24 @@ mod tests {
             assert!(after_silence(now).is_some_and(|it| it.contains("--wait")));
         }
         assert_eq!(after_silence(Holder::Free), None);
+    }
+
+    /// One of four nodes is silent, and another one has a key after `unlock`.
+    #[test]
+    fn the_key_of_a_waiter_does_not_make_unlock_fail() {
+        let status = |holder, owners: [Option<&'static str>; 3]| {
+            let stored = owners.map(|owner| {
+                let (owner, left) = (owner.map(Bytes::from), None);
+                (String::new(), Ok(StoredLock { owner, left }))
+            });
+            let mut nodes = of_one_node(Holder::Unknown).nodes;
+            nodes.extend(stored);
+            LockStatus { holder, nodes }
+        };
+        let former = status(Holder::Done(core::time::Duration::MAX), [Some("mark"); 3]);
+        for (owner, is_kept) in [("waiter", false), ("mark", true)] {
+            let now = status(Holder::Unknown, [Some(owner), None, None]);
+            assert_eq!(why_kept(&former, &now, 3).is_some(), is_kept, "{owner}");
+        }
     }
 }
