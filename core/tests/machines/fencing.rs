@@ -3,11 +3,13 @@
 use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::{
-    AcquireRequest, Config, Event, Fencing, FencingToken, Problem, Quorum, Ttl, Wait,
+    AcquireRequest, Config, Event, Fairness, Fencing, FencingToken, Problem, Quorum, Replication,
+    RestartCheck, Ttl, Wait,
 };
 
 use crate::support::{
     Command, Said, World, acquired, at, clock, config, encoded, failed, failure, held, node, nodes,
+    up,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -567,6 +569,36 @@ fn a_round_that_waits_for_its_first_node_proposes_by_its_clock() {
 fn plain_round(world: &mut World) -> [Command; 3] {
     world.acquire(Wait::Try);
     [Operation::Clock, Operation::Set, Operation::Count].map(|operation| world.command(operation))
+}
+
+/// `SET` would not check that the node is armed, would not count its replicas, and would overtake a fair queue.
+#[test]
+fn some_settings_need_a_script_even_for_a_free_lock() {
+    type Change = fn(&mut Config, &mut ServerInfo);
+    let changes: [Change; 5] = [
+        |_, _| {},
+        |_, server| server.in_cluster = true,
+        |config, _| config.restart_check = RestartCheck::Strict,
+        |config, _| config.replication = Some(Replication::new(1)),
+        |config, _| config.fairness = Fairness::QUEUE,
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let mut config = fenced(1);
+        let mut server = ServerInfo {
+            can_raise_scores: true,
+            clock: Some(clock(&World::new(1), 0)),
+            ..up(9_999)
+        };
+        change(&mut config, &mut server);
+        let mut world = World::unconnected(&config);
+        world.ready_with(0, server);
+        if let Some(arm) = world.next_command() {
+            world.answer(0, &arm, Said::Done);
+        }
+        world.acquire(Wait::Try);
+        let first = world.next_command().unwrap().operation();
+        assert_eq!(first == Operation::Acquire, number > 0, "{number}");
+    }
 }
 
 #[test]
