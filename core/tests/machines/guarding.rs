@@ -552,6 +552,25 @@ fn half_of_the_clocks_do_not_clear_a_clock_that_is_ahead() {
     assert_eq!(voters, [true, false, true, false]);
 }
 
+/// Otherwise the node would vote after the quarantine, although the restart check can't work there.
+#[test]
+fn a_quarantine_does_not_replace_a_refusal() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    let without_uptime = ServerInfo {
+        clock: Some(clock(&world, 0)),
+        ..ServerInfo::default()
+    };
+    world.ready_with(0, without_uptime);
+    let jump = clock(&world, HOUR_US);
+    world.set.handle_clock(world.now, node(0), jump);
+    run_to(&mut world, 100_000);
+    let problem = world.set.problem(node(0));
+    assert!(
+        matches!(problem, Some(Problem::NeedsInfo(_))),
+        "{problem:?}"
+    );
+}
+
 #[test]
 fn one_clock_does_not_clear_itself() {
     let mut world = guarded(2, RestartCheck::Uptime);
