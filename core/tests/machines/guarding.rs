@@ -539,17 +539,19 @@ fn one_slow_clock_does_not_cost_the_quorum() {
     }
 }
 
-/// If the two clocks are wrong, their nodes have lost keys. Then they must not form a quorum with one other node.
+/// The node that disagrees is down. Its clock may still be the right one.
 #[test]
 fn half_of_the_clocks_do_not_clear_a_clock_that_is_ahead() {
-    let mut world = guarded(4, RestartCheck::Uptime);
-    for (index, ahead) in [0, HOUR_US, 0, HOUR_US].into_iter().enumerate() {
-        connect_ahead(&mut world, index, ahead, 9_999);
+    for count in [2, 4] {
+        let mut world = guarded(count, RestartCheck::Uptime);
+        connect_ahead(&mut world, 0, 0, 9_999);
+        connect_ahead(&mut world, 1, HOUR_US, 9_999);
+        world.down(0);
+        world.down(count - 1);
+        connect_ahead(&mut world, count - 1, HOUR_US, 9_999);
+        let cause = quarantine(&world, 1).cause;
+        assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
     }
-    world.down(0);
-    connect_ahead(&mut world, 0, 0, 9_999);
-    let voters = [0, 1, 2, 3].map(|index| world.set.problem(node(index)).is_none());
-    assert_eq!(voters, [true, false, true, false]);
 }
 
 /// Otherwise the node would vote after the quarantine, although the restart check can't work there.
@@ -569,16 +571,6 @@ fn a_quarantine_does_not_replace_a_refusal() {
         matches!(problem, Some(Problem::NeedsInfo(_))),
         "{problem:?}"
     );
-}
-
-#[test]
-fn one_clock_does_not_clear_itself() {
-    let mut world = guarded(2, RestartCheck::Uptime);
-    connect_ahead(&mut world, 0, 0, 9_999);
-    connect_ahead(&mut world, 1, HOUR_US, 9_999);
-    world.down(0);
-    connect_ahead(&mut world, 0, 0, 9_999);
-    assert!(world.set.problem(node(1)).is_some());
 }
 
 #[test]
