@@ -145,8 +145,7 @@ impl Observer {
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-        // the client gives up on a connection a little before its timeout
-        let has_timed_out = began.elapsed() >= timing.connect_timeout / 10 * 9;
+        let has_timed_out = began.elapsed() >= timing.connect_timeout;
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(
                 "some hash slots have no primary, or the cluster announces no address for a primary, or this \

@@ -64,43 +64,31 @@ impl fmt::Display for Address {
 /// The time between two attempts to connect, as RFC 8305 recommends.
 const APART: Duration = Duration::from_millis(250);
 
+/// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
+pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
+
 /// Connects to the address of a node that answers first. The caller sets the time limit.
 pub(crate) async fn connect(
     runtime: &Arc<dyn Runtime>,
     lookups: &Lookups,
     address: &Address,
+    on_step: OnStep<'_>,
 ) -> io::Result<Box<dyn Stream>> {
+    const TOO_LONG: &str = "it took too long to connect";
     let (host, port, tls) = match address {
         Address::Tcp { host, port, tls } => (host, *port, tls),
-        Address::Unix(path) => return runtime.connect_unix(path).await,
-    };
-    let addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
-    let stream = race(&**runtime, addresses).await?;
-    match tls {
-        Some(tls) => tls.secure(&**runtime, stream, host).await,
-        None => Ok(stream),
-    }
-}
-
-/// Like [`connect`], but gives up at `until`. Then the error says whether the name server or the node is slow.
-pub(crate) async fn connect_until(
-    runtime: &Arc<dyn Runtime>,
-    lookups: &Lookups,
-    address: &Address,
-    until: Option<Instant>,
-) -> io::Result<Box<dyn Stream>> {
-    let connecting = connect(runtime, lookups, address);
-    let Some(until) = until else {
-        return connecting.await;
-    };
-    let left = until.saturating_duration_since(runtime.now());
-    let result = within(&**runtime, left, connecting).await;
-    result.map_err(|_| match address {
-        Address::Tcp { host, port, .. } if lookups.is_open(&(host.clone(), *port)) => {
-            io::Error::other("the name server did not answer in time")
+        Address::Unix(path) => {
+            on_step(TOO_LONG);
+            return runtime.connect_unix(path).await;
         }
-        Address::Tcp { .. } | Address::Unix(_) => io::Error::other("it took too long to connect"),
-    })?
+    };
+    on_step("the name server did not answer in time");
+    let addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
+    on_step(TOO_LONG);
+    let stream = race(&**runtime, addresses).await?;
+    let Some(tls) = tls else { return Ok(stream) };
+    on_step("it did not answer the TLS handshake in time: does this port use TLS?");
+    tls.secure(&**runtime, stream, host).await
 }
 
 /// A lookup that has taken this long is replaced by a new one.
@@ -117,10 +105,6 @@ struct Lookup {
 }
 
 impl Lookups {
-    fn is_open(&self, name: &(String, u16)) -> bool {
-        locked(&self.0).contains_key(name)
-    }
-
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.
     async fn resolve(
         &self,

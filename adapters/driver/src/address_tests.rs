@@ -127,7 +127,7 @@ fn dial(addresses: &[&str]) -> (Option<Result<(), String>>, Tried) {
     let (host, address) = host(addresses);
     let (host, lookups) = (Arc::new(host), Lookups::default());
     let runtime: Arc<dyn Runtime> = Arc::<Host>::clone(&host);
-    let mut connecting = Box::pin(connect(&runtime, &lookups, &address));
+    let mut connecting = Box::pin(connect(&runtime, &lookups, &address, &|_| ()));
     let mut cx = Context::from_waker(Waker::noop());
     let polled = (0..100).find_map(|_| match connecting.as_mut().poll(&mut cx) {
         Poll::Ready(done) => Some(done.map(|_| ()).map_err(|error| error.to_string())),

@@ -5,7 +5,7 @@ use core::mem;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
@@ -14,6 +14,7 @@ use quorlock_core::{Conn, Credentials, Output};
 
 use crate::address::{Address, Lookups};
 use crate::login::{Login, Provider};
+use crate::mutex::locked;
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::sentinels::NewestPrimary;
 use crate::target::Target;
@@ -90,7 +91,11 @@ struct Flood {
 }
 
 enum SocketState {
-    Connecting(BoxFuture<'static, io::Result<Connected>>),
+    Connecting {
+        attempt: BoxFuture<'static, io::Result<Connected>>,
+        /// The attempt leaves it here when it begins another step.
+        timeout_reason: Arc<Mutex<Option<String>>>,
+    },
     Down,
     Up(Box<dyn Stream>),
 }
@@ -99,6 +104,7 @@ enum SocketState {
 /// `connected`.
 #[derive(Debug, Default)]
 pub(crate) struct TransportEvents {
+    pub(crate) timeout_reason: Option<String>,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) connected: bool,
     pub(crate) probed: bool,
@@ -134,16 +140,13 @@ impl Transport {
         &self.target
     }
 
-    /// Starts to connect, and drops an existing connection. The core gives up after `timeout`.
+    /// Starts to connect, and drops an existing connection. The core sets the time limit.
     pub(crate) fn connect(
         &mut self,
         conn: Conn,
         runtime: &Arc<dyn Runtime>,
         provider: Option<&Provider>,
-        timeout: Duration,
     ) {
-        // give up a little earlier, because the core does not know what is slow
-        let until = (timeout < LONGEST_TIMER).then(|| runtime.now() + timeout / 50 * 49);
         self.disconnect();
         self.conn = Some(conn);
         let provider = provider.cloned();
@@ -151,19 +154,28 @@ impl Transport {
         let runtime = Arc::clone(runtime);
         let (target, newest) = (self.target.clone(), self.newest.clone());
         let lookups = self.lookups.clone();
-        let connecting = async move {
+        let timeout_reason = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&timeout_reason);
+        let on_step = move |reason: &str| *locked(&shared) = Some(reason.to_owned());
+        let attempt = Box::pin(async move {
             let login = match provider {
-                Some(provider) => Some(provider.login().await?),
+                Some(provider) => {
+                    on_step("no credentials: the function did not return them in time");
+                    Some(provider.login().await?)
+                }
                 None => None,
             };
             let (stream, watch) = target
-                .connect_watched(&runtime, &newest, &lookups, until)
+                .connect_watched(&runtime, &newest, &lookups, &on_step)
                 .await?;
             let moved =
                 watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
             Ok((stream, moved, login))
+        });
+        self.state = SocketState::Connecting {
+            attempt,
+            timeout_reason,
         };
-        self.state = SocketState::Connecting(Box::pin(connecting));
     }
 
     /// Starts to check whether the node answers on a second connection.
@@ -217,9 +229,13 @@ impl Transport {
 
     /// Goes on connecting, or reads up to the limit.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, scratch: &mut [u8], now: Instant) {
-        if let SocketState::Connecting(connecting) = &mut self.state {
-            match connecting.as_mut().poll(cx) {
-                Poll::Pending => {}
+        if let SocketState::Connecting {
+            attempt,
+            timeout_reason,
+        } = &mut self.state
+        {
+            match attempt.as_mut().poll(cx) {
+                Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
                 Poll::Ready(Ok((stream, moved, login))) => {
                     self.state = SocketState::Up(stream);
                     self.log_in(login);

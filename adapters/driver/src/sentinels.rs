@@ -327,7 +327,7 @@ impl SentinelListener {
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
-        let mut stream = match connect(&self.runtime, &self.lookups, &self.address).await {
+        let mut stream = match connect(&self.runtime, &self.lookups, &self.address, &|_| ()).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return Err(self.explain(&sentinel, error));
             }

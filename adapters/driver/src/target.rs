@@ -4,11 +4,10 @@ use core::fmt;
 use core::pin::pin;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::future::{Either, select};
 
-use crate::address::{Address, Lookups, connect_until};
+use crate::address::{Address, Lookups, OnStep, connect};
 use crate::runtime::{Runtime, Stream};
 use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
 use crate::tls::Tls;
@@ -55,39 +54,40 @@ impl Target {
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
         let (newest, lookups) = Default::default();
         let (stream, _) = self
-            .connect_watched(runtime, &newest, &lookups, None)
+            .connect_watched(runtime, &newest, &lookups, &|_| ())
             .await?;
         Ok(stream)
     }
 
-    /// Like [`connect`](Self::connect), but stops waiting for the node at `until`. If sentinels have found the node, also
+    /// Like [`connect`](Self::connect), but reports each step. If sentinels have found the node, also
     /// returns its address, and a watch that says when it moves.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
         lookups: &Lookups,
-        until: Option<Instant>,
+        on_step: OnStep<'_>,
     ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
         match self {
-            Self::Fixed(address) => {
-                Ok((connect_until(runtime, lookups, address, until).await?, None))
-            }
+            Self::Fixed(address) => Ok((connect(runtime, lookups, address, on_step).await?, None)),
             Self::Watched(sentinels) => {
+                on_step("too few sentinels have answered in time");
                 let mut watch = sentinels.find(runtime, newest, lookups).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
+                let sentinel = watch.named_by.clone();
+                let explain = |reason: &str| {
+                    format!("primary {primary}: {reason} (sentinel {sentinel} has named it)")
+                };
+                let on_step = |reason: &str| on_step(&explain(reason));
                 // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-                let connecting = connect_until(runtime, lookups, &primary, until);
+                let connecting = connect(runtime, lookups, &primary, &on_step);
                 let connected = match select(pin!(connecting), pin!(watch.moved())).await {
                     Either::Left((connected, _)) => connected,
                     Either::Right((moved, _)) => return Err(moved),
                 };
                 match connected {
                     Ok(stream) => Ok((stream, Some((primary, watch)))),
-                    Err(error) => Err(io::Error::other(format!(
-                        "primary {primary}: {error} (sentinel {} has named it)",
-                        watch.named_by
-                    ))),
+                    Err(error) => Err(io::Error::other(explain(&error.to_string()))),
                 }
             }
         }

@@ -65,7 +65,6 @@ pub(crate) struct Driver {
     scratch: Box<[u8]>,
     /// The size of the largest reply that the core accepts.
     largest_reply: usize,
-    connect_timeout: Duration,
     alarm: Option<TaskTimer>,
     /// When the core wants to be called again.
     deadline: Option<Instant>,
@@ -120,11 +119,9 @@ impl Effects {
 impl Driver {
     pub(crate) fn new(client: Arc<ClientState>) -> Self {
         let largest_reply = client.lock().core.config().decode_limits().frame;
-        let connect_timeout = client.lock().core.config().timing.connect_timeout;
         Self {
             client,
             largest_reply,
-            connect_timeout,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
             alarm: None,
             deadline: None,
@@ -190,6 +187,9 @@ impl Driver {
                 continue;
             };
             let news = connection.take_news();
+            if let Some(reason) = news.timeout_reason {
+                shared.core.set_timeout_reason(conn, &reason);
+            }
             if let Some(credentials) = news.credentials {
                 shared.core.set_credentials(now, conn.node(), credentials);
             }
@@ -308,9 +308,7 @@ impl Driver {
         }
         let (runtime, provider) = (&self.client.runtime, self.client.provider.as_ref());
         match (connections.get_mut(conn.node().index()), output) {
-            (Some(connection), Output::Connect(_)) => {
-                connection.connect(conn, runtime, provider, self.connect_timeout);
-            }
+            (Some(connection), Output::Connect(_)) => connection.connect(conn, runtime, provider),
             (Some(connection), Output::Probe(_)) => connection.probe(runtime),
             (Some(connection), _) => connection.disconnect(),
             (None, _) => {}

@@ -221,6 +221,15 @@ impl CoreClient {
         self.locks.holds_any(keys)
     }
 
+    /// Says what an attempt to connect is waiting for, such as "the name server did not answer in time". If the attempt reaches
+    /// [`Timing::connect_timeout`](crate::Timing::connect_timeout), events repeat the last `reason`. Without this call, they only
+    /// say that it took too long to connect.
+    pub fn set_timeout_reason(&mut self, conn: Conn, reason: &str) {
+        if let Some(link) = self.link(conn) {
+            link.timeout_reason = Some(reason.into());
+        }
+    }
+
     /// The connection is established.
     pub fn handle_connected(&mut self, now: Instant, conn: Conn) {
         let now = self.locks.advance(now);
@@ -705,6 +714,7 @@ impl CoreClient {
             self.connections += 1;
             link.conn = Some(conn);
             link.phase = LinkPhase::Connecting;
+            link.timeout_reason = None;
             let timeout = self.locks.cx.now + self.config.timing.connect_timeout;
             self.link_timers.set(node.index(), timeout);
             self.outputs.push_back(Output::Connect(conn));
@@ -726,7 +736,10 @@ impl CoreClient {
         }
         match link.duty(now, &timing) {
             LinkDuty::Connect => self.connect(node),
-            LinkDuty::Disconnect(reason) => self.cut(node, Problem::Disconnected(reason.into())),
+            LinkDuty::Disconnect(reason) => {
+                let problem = Problem::Disconnected(reason.into());
+                self.cut(node, problem);
+            }
             LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at),
             LinkDuty::Ping => {
                 // the answer also shows whether the clock of the server has jumped

@@ -1,6 +1,7 @@
 //! Keeps a connection to one node: connects, notices silence, tries again.
 
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -55,6 +56,8 @@ pub(crate) struct Link {
     pub(crate) joined: VecDeque<CommandId>,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
+    /// What the adapter has said about a timeout of the present attempt to connect.
+    pub(crate) timeout_reason: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
     counted: u8,
     /// How many connections have failed in a row without lasting for a while.
@@ -89,11 +92,11 @@ pub(crate) enum LinkPhase {
 
 /// What the timer of a link has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkDuty {
+pub(crate) enum LinkDuty<'a> {
     /// Connect: the pause is over.
     Connect,
     /// Give up the connection, for this reason.
-    Disconnect(&'static str),
+    Disconnect(&'a str),
     /// Check again at this time.
     LookAt(Instant),
     /// Ask the server for its time, because the connection is idle.
@@ -133,6 +136,7 @@ impl Link {
             open_waits: 0,
             joined: VecDeque::new(),
             next_login: None,
+            timeout_reason: None,
             failures: 0,
             ready_since: Instant::NEVER,
         }
@@ -205,9 +209,12 @@ impl Link {
     }
 
     /// What the timer has to do at `now`.
-    pub(crate) fn duty(&self, now: Instant, timing: &Timing) -> LinkDuty {
+    pub(crate) fn duty(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
         match self.phase {
-            LinkPhase::Connecting => LinkDuty::Disconnect("it took too long to connect"),
+            LinkPhase::Connecting => {
+                let reason = self.timeout_reason.as_deref();
+                LinkDuty::Disconnect(reason.unwrap_or("it took too long to connect"))
+            }
             LinkPhase::Handshake => LinkDuty::Disconnect(self.session.explain_timeout()),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
@@ -215,7 +222,7 @@ impl Link {
         }
     }
 
-    fn health(&self, now: Instant, timing: &Timing) -> LinkDuty {
+    fn health(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
         if self.session.is_unwritten() {
             // a command that is not written yet cannot be overdue
             return LinkDuty::LookAt(now + timing.stall_after);

@@ -128,6 +128,27 @@ fn a_server_that_hangs_up_or_is_silent_is_explained() {
     assert!(problem.contains("did not answer in time"), "{problem}");
 }
 
+#[test]
+fn the_reason_for_a_timeout_counts_only_for_its_attempt() {
+    let mut wire = Wire::new(config(1));
+    let time_out = |wire: &mut Wire| {
+        wire.to(wire.now + Duration::from_mins(1));
+        assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        wire.client.problem(wire.now, node(0)).unwrap().to_string()
+    };
+    wire.asked_to_connect();
+    let first = wire.conn;
+    wire.client.set_timeout_reason(first, "first step");
+    wire.client.set_timeout_reason(first, "second step");
+    assert_eq!(time_out(&mut wire), "not connected: second step");
+
+    wire.to(wire.now + Duration::from_mins(1));
+    wire.asked_to_connect();
+    wire.client.set_timeout_reason(first, "too late");
+    let problem = time_out(&mut wire);
+    assert_eq!(problem, "not connected: it took too long to connect");
+}
+
 /// A proxy hangs up while its server restarts, and a server pauses writes during a failover.
 #[test]
 fn a_server_that_has_answered_before_is_not_suspected_of_tls() {

@@ -242,17 +242,40 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
 }
 
 #[test]
-fn the_error_blames_a_silent_name_server() {
-    let client = with_slow_names(Duration::from_hours(1)).nodes(["redis://orders"]);
-    let ready = block_on(
-        client
+fn the_error_names_the_step_in_which_an_attempt_to_connect_has_timed_out() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = listener.local_addr().unwrap();
+    let slow_names = with_slow_names(Duration::from_hours(1));
+    let slow_login = builder().logins(pending);
+    let timing = Timing {
+        connect_timeout: Duration::from_millis(500),
+        ..Timing::DEFAULT
+    };
+    for (builder, url, words) in [
+        (slow_names, "redis://orders".to_owned(), "the name server"),
+        (slow_login, format!("redis://{silent}"), "no credentials"),
+        (
+            builder(),
+            format!("rediss://{silent}"),
+            "TLS handshake in time",
+        ),
+        (
+            builder(),
+            format!("redis+sentinel://{silent}/orders"),
+            "too few sentinels",
+        ),
+    ] {
+        let client = builder
+            .timing(timing)
+            .nodes([url])
             .unwrap()
             .build()
-            .unwrap()
-            .ready(Duration::from_secs(8)),
-    );
-    let error = ready.unwrap_err().to_string();
-    assert!(error.contains("the name server did not answer"), "{error}");
+            .unwrap();
+        wait_until(words, || {
+            let problem = client.nodes().remove(0).problem;
+            problem.is_some_and(|it| it.to_string().contains(words))
+        });
+    }
 }
 
 /// The client waits 4 s for a sentinel, and needs two lookups to reach the primary.
