@@ -63,16 +63,14 @@ pub(crate) fn status(
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
-        let (mut lock, mut kept) = (None, None);
+        let (mut lock, mut kept, mut was_free) = (None, None, false);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
                 let former = status;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
                 kept = why_kept(&former, &status, client.votes_needed());
-                if former.holder == Holder::Free {
-                    complain("the lock was free already");
-                }
+                was_free = former.holder == Holder::Free;
                 for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
                     complain(format!(
                         "{name} may still have the key: check it later with `quorlock status`"
@@ -100,7 +98,7 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        if !unlock || kept.is_some() {
+        if !unlock || kept.is_some() || client.is_cluster() {
             // if this takes too long, the nodes count as the client knows them
             let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
             let _ = timeout(left(), probing).await;
@@ -108,9 +106,12 @@ pub(crate) fn status(
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
-            (true, None) => Exit::SUCCESS,
-            (false, _) | (true, Some(_)) => Exit::UNAVAILABLE,
+            (true, None) if !nodes.iter().any(is_cut_off) => Exit::SUCCESS,
+            (false | true, _) => Exit::UNAVAILABLE,
         };
+        if was_free && exit == Exit::SUCCESS {
+            complain("the lock was free already");
+        }
         Ok((lines(&nodes, lock, votes_needed), exit))
     })
 }
@@ -153,6 +154,11 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
             }
         }
     }
+}
+
+/// Such a node may still serve reads, while another primary has its slots and the lock.
+fn is_cut_off(node: &NodeStatus) -> bool {
+    matches!(&node.problem, Some(Problem::Server(it)) if it.message().starts_with(CLUSTER_DOWN))
 }
 
 fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {

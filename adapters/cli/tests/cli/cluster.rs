@@ -197,12 +197,35 @@ fn status_and_list_notice_that_the_cluster_is_down() {
     let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
     Connection::to(&node).add_slots(1..16_384);
     // a user for monitoring may lack the right to write
-    for right in ["+set", "-set"] {
+    for right in ["+set", "-set", "-cluster|info"] {
         Connection::to(&node).order(&["ACL", "SETUSER", "default", right]);
         let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));
         assert!(asked.stdout.contains("CLUSTERDOWN"), "{}", asked.stdout);
         let list = outcome(quorlock_on("list", &[node.url()], &["--cluster"]));
         assert!(list.stderr.contains("CLUSTERDOWN"), "{}", list.stderr);
+    }
+}
+
+/// Such a node may be an old primary, while its successor has the lock.
+#[test]
+fn list_and_unlock_do_not_believe_a_node_that_serves_reads_while_its_cluster_is_down() {
+    let _turn = turn::take();
+    let options = Options::new().with_line("cluster-allow-reads-when-down yes");
+    let node = whole_cluster(options);
+    // the client keeps the slot of `job`
+    Connection::to(&node).order(&["CLUSTER", "DELSLOTS", "0"]);
+    wait_until("the cluster is down", || {
+        let info = Connection::to(&node).call(&["CLUSTER", "INFO"]);
+        format!("{info:?}").find("cluster_state:fail")
+    });
+    for (command, arguments) in [
+        ("list", &["--cluster"][..]),
+        ("unlock", &["--cluster", "job"]),
+    ] {
+        let asked = outcome(quorlock_on(command, &[node.url()], arguments));
+        assert_eq!(asked.code(), 69, "{command}: {}", asked.stderr);
+        let said = asked.stdout + &asked.stderr;
+        assert!(said.contains("CLUSTERDOWN"), "{said}");
     }
 }
 
