@@ -34,10 +34,10 @@ pub(crate) struct Armed {
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 enum ArmOutcome {
+    /// The restart check lets the node vote. It may still refuse locks, for example because it is full.
+    Armed,
     /// The node can't be reached, or refuses the client.
-    Failed {
-        error: String,
-    },
+    Failed { error: String },
     /// The node is armed for another `--max-ttl`.
     OtherMaxTtl {
         #[serde(rename = "node_max_ttl_ms")]
@@ -53,7 +53,6 @@ enum ArmOutcome {
         #[serde(skip)]
         is_too_late: bool,
     },
-    Votes,
 }
 
 /// Asks all nodes. Returns the results and the exit status.
@@ -126,7 +125,7 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
     };
     let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
     let outcome = match answer {
-        ArmReply::Armed => ArmOutcome::Votes,
+        ArmReply::Armed => ArmOutcome::Armed,
         ArmReply::OtherMaxTtl(node) => ArmOutcome::OtherMaxTtl {
             node: Millis(Duration::from_millis(node)),
             ours: Millis(max_ttl.as_duration()),
@@ -145,7 +144,7 @@ fn exit_of(nodes: &[Armed]) -> Exit {
         match node.outcome {
             ArmOutcome::Failed { .. } | ArmOutcome::OtherMaxTtl { .. } => return Exit::UNAVAILABLE,
             ArmOutcome::Quarantined { .. } => exit = Exit::NOT_YET,
-            ArmOutcome::Votes => {}
+            ArmOutcome::Armed => {}
         }
     }
     exit
@@ -171,16 +170,13 @@ impl fmt::Display for Armed {
                 is_too_late,
             } => {
                 let seconds = left.as_secs_f64();
-                write!(
-                    f,
-                    "in quarantine for {seconds:.1} s more; then it votes again"
-                )?;
+                write!(f, "in quarantine for {seconds:.1} s more; then it is armed")?;
                 if *is_too_late {
                     f.write_str(". --bootstrap has no effect, because the node was armed or in quarantine before")?;
                 }
                 Ok(())
             }
-            ArmOutcome::Votes => f.write_str("armed, and votes"),
+            ArmOutcome::Armed => f.write_str("armed, and not in quarantine"),
         }
     }
 }

@@ -31,7 +31,7 @@ fn bootstrap_lets_new_nodes_vote_at_once() {
         let armed = arm(&fleet.urls(), &options);
         assert_eq!(armed.code(), 0, "{}", armed.stdout);
         for server in fleet.iter() {
-            let line = format!("{}: armed, and votes\n", server.address());
+            let line = format!("{}: armed, and not in quarantine\n", server.address());
             assert!(armed.stdout.contains(&line), "{}", armed.stdout);
         }
     }
@@ -112,7 +112,7 @@ fn without_it_a_node_sits_out_the_longest_lease() {
     let armed = arm(&fleet.urls(), &options);
     assert_eq!(
         (armed.code(), outcomes(&armed.answers())),
-        (0, vec!["votes"])
+        (0, vec!["armed"])
     );
 }
 
@@ -171,7 +171,7 @@ fn every_node_is_told_of_within_the_time_given() {
     let armed = arm(&urls, &["--bootstrap", "--wait", "500ms", "--json"]);
     assert_eq!(armed.code(), 69, "{}", armed.stdout);
     let answers = armed.answers();
-    assert_eq!(outcomes(&answers), ["failed", "votes", "failed"]);
+    assert_eq!(outcomes(&answers), ["failed", "armed", "failed"]);
     let error = |index: usize| answers[index]["error"].as_str().unwrap();
     assert_eq!(error(0), "no answer in 500ms: try a longer --wait");
     assert!(error(2).contains("refused"), "{}", error(2));
