@@ -321,10 +321,7 @@ impl Driver {
         effects.granted.append(&mut effects.released);
         self.client.relay.start(&mut effects.granted, now);
         wake(&mut effects.readers);
-        for (keys, cause) in effects.losses.drain(..) {
-            log::guarded(|| log::loss(&keys, cause));
-        }
-        if effects.events.is_empty() {
+        if effects.events.is_empty() && effects.losses.is_empty() {
             return;
         }
         let names = self.client.names();
@@ -335,6 +332,10 @@ impl Driver {
             } else if let Event::Node(_) = event {
                 self.client.changes.change(|it| it.nodes += 1);
             }
+        }
+        // these come last, because the line about a failed renewal says that the lock is still held
+        for (keys, cause) in effects.losses.drain(..) {
+            log::guarded(|| log::loss(&keys, cause));
         }
         effects.events.shrink_to(EVENTS);
     }

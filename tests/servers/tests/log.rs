@@ -13,6 +13,7 @@ use std::thread;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{Client, Guard, RestartCheck, Warning};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::Fleet;
 use tracing_subscriber::fmt::format::FmtSpan;
@@ -89,6 +90,19 @@ fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
         let lines = lines_with(&[key, "waits for itself"]);
         assert_eq!(lines.len(), 1, "{lines:?}");
     }
+}
+
+/// The line about the renewal says that the lock is still held.
+#[test]
+fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
+    let fleet = Fleet::start(1);
+    let request = logging_client(&fleet).lock("deleted");
+    let guard = block_on(request.ttl(Duration::from_secs(3)).acquire()).unwrap();
+    Connection::to(&fleet[0]).call(&["DEL", "deleted"]);
+    block_on(guard.lost());
+    let lines = || lines_with(&["WARN", "`deleted`"]);
+    wait_until("two warnings", || lines().len() == 2);
+    assert!(lines()[0].contains("lease not renewed"), "{:?}", lines());
 }
 
 /// The usual subscriber panics if stdout and stderr are a closed pipe.
