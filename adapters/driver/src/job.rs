@@ -252,22 +252,15 @@ impl Job {
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
         let (mut limit, mut was_contended) = (patience, false);
-        // why the last try has reached no quorum, if it has not
-        let mut outage = Box::default();
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         return Ok(JobTurn::Mine(guard.after(self.now().duration_since(began))));
                     };
-                    return Err(self.in_doubt(keys, doubt, outage, began));
+                    return Err(self.in_doubt(keys, doubt, began));
                 }
                 Err(error) => error,
-            };
-            outage = if let AcquireError::Unreachable { refusal } = &refused {
-                refusal.problems.clone()
-            } else {
-                Box::default()
             };
             if let Some(again) = self.marked_for(&mut doubt).await {
                 return Ok(JobTurn::DoneElsewhere(again));
@@ -287,7 +280,7 @@ impl Job {
                 if let Some(doubt) = doubt.filter(|_| !refused.is_final())
                     && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
                 {
-                    return Err(self.in_doubt(keys, doubt, outage, began));
+                    return Err(self.in_doubt(keys, doubt, began));
                 }
                 if let Some(refusal) = refused.refusal_mut() {
                     refusal.waited = waited;
@@ -307,22 +300,15 @@ impl Job {
         }
     }
 
-    /// The error of a host that does not know whether the job is done, and has waited since `began`. If it has seen no mark,
-    /// the error names the `outage`.
-    fn in_doubt(
-        &self,
-        keys: &Keys,
-        doubt: Doubt,
-        outage: Box<[(String, Problem)]>,
-        began: Instant,
-    ) -> AcquireError {
+    /// The error of a host that does not know whether the job is done, and has waited since `began`.
+    fn in_doubt(&self, keys: &Keys, doubt: Doubt, began: Instant) -> AcquireError {
         let waited = self.now().duration_since(began);
         let mut refusal = self.request.refusal_of(keys, waited);
         let has_seen_marks = !doubt.problems.is_empty();
         refusal.problems = if has_seen_marks {
             doubt.problems
         } else {
-            outage
+            doubt.outage
         };
         refusal.held_here = false;
         if doubt.marks_end <= self.now() {
@@ -443,15 +429,18 @@ impl Job {
         if let Some(left) = marks.iter().nth_back(blocking - 1) {
             return Some(*left);
         }
+        let silent: Box<[_]> = status.nodes.iter().filter_map(unread).collect();
         // once the marks have expired, no answer can show whether there were enough of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
-            let silent = status.nodes.iter().filter(|(_, it)| it.is_err()).count();
             if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
                 *doubt = Some(marks);
-            } else if silent < blocking {
+            } else if silent.len() < blocking {
                 // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.
                 *doubt = self.running_at(asked);
             }
+        }
+        if let Some(doubt) = doubt.as_mut().filter(|_| silent.len() >= blocking) {
+            doubt.outage = silent;
         }
         None
     }
@@ -464,6 +453,8 @@ struct Doubt {
     marks_end: Instant,
     /// The nodes that have the mark, and those that have not answered. Empty if this host has seen no mark.
     problems: Box<[(String, Problem)]>,
+    /// The nodes that could not be read, when that has last kept this host from looking for the mark.
+    outage: Box<[(String, Problem)]>,
 }
 
 impl Doubt {
@@ -473,20 +464,17 @@ impl Doubt {
             // the server's clock may be faster than ours
             marks_end: asked + left / 16 * 15,
             problems,
+            outage: Box::default(),
         }
     }
 
     /// The doubt if some nodes have the mark, and at least `blocking` nodes have it or have not answered.
     fn of_marks(status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
         let left = status.nodes.iter().filter_map(|it| mark(&it.1)).min()?;
-        let problems = status
-            .nodes
-            .iter()
-            .filter_map(|(name, answer)| match answer {
-                Ok(_) => mark(answer).map(|_| (name.clone(), Problem::Marked)),
-                Err(CommandError::NotSent(problem)) => Some((name.clone(), problem.clone())),
-                Err(_) => Some((name.clone(), Problem::Silent)),
-            });
+        let problems = status.nodes.iter().filter_map(|node @ (name, answer)| {
+            let marked = mark(answer).map(|_| (name.clone(), Problem::Marked));
+            marked.or_else(|| unread(node))
+        });
         Some(Self::new(asked, left, problems.collect())).filter(|it| it.problems.len() >= blocking)
     }
 }
@@ -496,4 +484,16 @@ fn mark(answer: &Result<StoredLock, CommandError>) -> Option<Duration> {
     let stored = answer.as_ref().ok()?;
     let is_mark = stored.owner.as_deref() == Some(&Owner::DONE.text());
     is_mark.then_some(stored.left.unwrap_or(Duration::MAX))
+}
+
+/// The name and the problem of a node that could not be read.
+fn unread(
+    (name, answer): &(String, Result<StoredLock, CommandError>),
+) -> Option<(String, Problem)> {
+    let problem = match answer.as_ref().err()? {
+        CommandError::ConnectionLost => Problem::Silent,
+        CommandError::NotSent(problem) => problem.clone(),
+        CommandError::Refused(error) => Problem::Server(error.clone()),
+    };
+    Some((name.clone(), problem))
 }

@@ -1313,6 +1313,26 @@ fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
+/// The first try has found the node in quarantine, but that was not why the host could not look for the mark.
+#[test]
+fn a_host_in_doubt_names_the_outage_that_has_hidden_the_mark() {
+    let second = Duration::from_secs(1);
+    let world = Hosts::new(1, 0);
+    world.restart_empty(0);
+    let builder = world.builder().restart_check(RestartCheck::Uptime);
+    let job = builder.build().unwrap().job("job").at_least(second * 20);
+    let turn = world.clone().run(async move {
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL * 5).await });
+        world.sleep(second).await;
+        world.refuse(0, second * 8);
+        world.cut(0);
+        turn.await
+    });
+    let error = turn.unwrap_err().to_string();
+    assert!(error.contains("may be done"), "{error}");
+    assert!(error.contains("not connected"), "{error}");
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
