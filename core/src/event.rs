@@ -404,7 +404,7 @@ impl fmt::Display for Warning {
 /// See [`Event::Closed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
-    /// Nodes that have not confirmed a release. They may keep our keys until the leases end.
+    /// Nodes that have not confirmed a release. They may keep our keys until the leases end, or lack the mark of a job.
     pub unconfirmed: NodeSet,
 }
 

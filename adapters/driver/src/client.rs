@@ -319,7 +319,7 @@ fn owned(key: impl AsRef<[u8]>) -> Bytes {
 /// The result of closing a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CloseReport {
-    /// The nodes that did not confirm all releases in time. They may keep keys of this client until their leases end. If the
-    /// runtime was dropped, these are all nodes.
+    /// The nodes that did not confirm all releases in time. They may keep keys of this client until their leases end, or lack
+    /// the mark of a job. If the runtime was dropped, these are all nodes.
     pub unconfirmed: NodeNames,
 }

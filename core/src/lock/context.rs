@@ -367,6 +367,8 @@ impl Context {
         };
         if acquired == AcquireReply::Granted {
             release.on_given(node);
+        } else if acquired == AcquireReply::NotArmed {
+            release.on_mark_refused(&mut self.nodes, node);
         }
         if let AcquireReply::TooFewReplicas { .. } = acquired
             && let Some((Owner::DONE, _)) = release.next_owner
@@ -385,7 +387,7 @@ impl Context {
     /// Sends the release on its own to a node that has refused a handover.
     pub(crate) fn resend_release(&mut self, node: NodeId, id: Id, error: &ServerError) {
         if let Some(release) = self.releases.get_mut(id) {
-            release.on_handover_refused(self.now, node, error);
+            release.on_handover_refused(self.now, &mut self.nodes, node, error);
             self.send_release(id, self.nodes.connected.intersection(node.into()), true);
             self.settle_release(id);
         }

@@ -337,7 +337,7 @@ impl PendingRelease {
                 }
                 // the node will never execute the release, so the key stays until it expires
                 ErrorKind::Permanent if self.held.contains(node) => {
-                    nodes.keeps_key_until(node, self.keys_end);
+                    nodes.note_unconfirmed(node, self.keys_end);
                 }
                 ErrorKind::Permanent => {}
             },
@@ -354,7 +354,13 @@ impl PendingRelease {
     }
 
     /// A node has refused the handover that included this release. It gets the release again, at once or after a pause.
-    pub(crate) fn on_handover_refused(&mut self, now: Instant, node: NodeId, error: &ServerError) {
+    pub(crate) fn on_handover_refused(
+        &mut self,
+        now: Instant,
+        nodes: &mut Nodes,
+        node: NodeId,
+        error: &ServerError,
+    ) {
         self.pending.remove(node);
         if error.is_unknown() {
             self.repeated.insert(node);
@@ -366,8 +372,16 @@ impl PendingRelease {
         }
         if error.kind() != ErrorKind::NoScript {
             self.only_delete.insert(node);
+            self.on_mark_refused(nodes, node);
         }
         self.unsent.insert(node);
+    }
+
+    /// If the release leaves the mark of a job, notes that this node will not get it.
+    pub(crate) fn on_mark_refused(&self, nodes: &mut Nodes, node: NodeId) {
+        if let Some((Owner::DONE, until)) = self.next_owner {
+            nodes.note_unconfirmed(node, until);
+        }
     }
 
     /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses.

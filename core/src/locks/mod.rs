@@ -714,8 +714,8 @@ impl Locks {
         }
         self.closing = Closing::Done;
         let unconfirmed = self.cx.releases.values().map(PendingRelease::unconfirmed);
-        let keeping = self.cx.nodes.keeping_keys(self.cx.now);
-        let unconfirmed = unconfirmed.fold(keeping, NodeSet::union);
+        let refusing = self.cx.nodes.unconfirmed(self.cx.now);
+        let unconfirmed = unconfirmed.fold(refusing, NodeSet::union);
         self.cx.report_all_releases();
         // nothing is sent any more, so keys that are left stay until they expire
         self.cx.releases = Slab::new();

@@ -115,8 +115,8 @@ struct NodeEntry {
     refusal: Option<(ServerError, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
-    /// The node has refused a release permanently, and may keep our key until this time.
-    keeps_key_until: Instant,
+    /// The node has refused a release or the mark of a job. Until this time, it may keep our key or lack the mark.
+    unconfirmed_until: Instant,
     /// When the last working connection ended; `None` if there was none.
     ended: Option<Instant>,
     /// The incarnation of the server, to which the following fields belong.
@@ -146,7 +146,7 @@ impl NodeEntry {
             last_error: None,
             refusal: None,
             message_due: Instant::NEVER,
-            keeps_key_until: Instant::ORIGIN,
+            unconfirmed_until: Instant::ORIGIN,
             ended: None,
             incarnation: None,
             clock: None,
@@ -431,20 +431,20 @@ impl Nodes {
         })
     }
 
-    /// A node will never execute a release, and keeps the key until this time.
-    pub(crate) fn keeps_key_until(&mut self, node: NodeId, keys_end: Instant) {
+    /// A node has refused a release or the mark of a job, and is not asked again. That matters `until` the key or the mark ends.
+    pub(crate) fn note_unconfirmed(&mut self, node: NodeId, until: Instant) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
-            entry.keeps_key_until = entry.keeps_key_until.max(keys_end);
+            entry.unconfirmed_until = entry.unconfirmed_until.max(until);
         }
     }
 
-    /// Nodes that may still have one of our keys although its release has ended.
-    pub(crate) fn keeping_keys(&self, now: Instant) -> NodeSet {
-        let keeps = |node: &NodeId| {
+    /// Nodes that may still have one of our keys, or lack a mark, although the release has ended.
+    pub(crate) fn unconfirmed(&self, now: Instant) -> NodeSet {
+        let is_unconfirmed = |node: &NodeId| {
             let entry = self.entries.get(node.index());
-            entry.is_some_and(|entry| entry.keeps_key_until > now)
+            entry.is_some_and(|entry| entry.unconfirmed_until > now)
         };
-        self.members.iter().filter(keeps).collect()
+        self.members.iter().filter(is_unconfirmed).collect()
     }
 
     pub(crate) fn clock(&self, node: NodeId) -> Option<&ServerClock> {

@@ -531,6 +531,32 @@ fn a_node_that_can_not_mark_a_job_takes_no_mark_from_others() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[1]));
 }
 
+#[test]
+fn a_node_that_has_refused_a_mark_is_not_confirmed_while_the_mark_lasts() {
+    let refusals = [
+        failed("OOM command not allowed"),
+        both(Said::Missing, Said::NotArmed),
+    ];
+    for refusal in refusals {
+        for (close_at, unconfirmed) in [(59_000, nodes(&[0])), (61_000, nodes(&[]))] {
+            let mut world = World::new(3);
+            let lock = world.hold();
+            let mark = world.finish(lock);
+            world.answer(0, &mark, refusal.clone());
+            world.answer(1, &mark, both(Said::Done, Said::Done));
+            world.answer(2, &mark, both(Said::Done, Said::Done));
+            while let Some(command) = world.next_command() {
+                world.answer_all(&command, &Said::Done);
+            }
+            released(world.event());
+            world.run_to(close_at);
+            world.set.close(world.now, Instant::NEVER);
+            let closed = Event::Closed(Closed { unconfirmed });
+            assert_eq!(world.event(), closed, "{refusal:?}");
+        }
+    }
+}
+
 /// Each of these marks waits for a minute, and counts towards the limit of open releases.
 #[test]
 fn marks_for_a_node_that_is_down_leave_room_for_new_locks() {

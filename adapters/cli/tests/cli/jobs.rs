@@ -44,18 +44,24 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
 #[test]
 fn a_job_names_the_node_that_lacks_its_mark() {
     let _turn = turn::take();
-    let fleet = Fleet::start(3);
-    fleet[2].pause();
-    let outcome = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
-    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
-    let mut lines = outcome.stderr.lines();
-    let warning = lines.find(|line| line.contains("may not know that the job is done"));
-    let node = fleet[2].address().to_string();
-    assert!(
-        warning.is_some_and(|it| it.contains(&node)),
-        "{}",
-        outcome.stderr
-    );
+    for is_full in [false, true] {
+        let fleet = Fleet::start(3);
+        if is_full {
+            Connection::to(&fleet[2]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+        } else {
+            fleet[2].pause();
+        }
+        let outcome = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+        assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+        let mut lines = outcome.stderr.lines();
+        let warning = lines.find(|line| line.contains("may not know that the job is done"));
+        let node = fleet[2].address().to_string();
+        assert!(
+            warning.is_some_and(|it| it.contains(&node)),
+            "{}",
+            outcome.stderr
+        );
+    }
 }
 
 /// Such a mark can be gone before `quorlock` looks for it.
