@@ -71,7 +71,11 @@ pub(crate) fn status(
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
                 kept = why_kept(&former, &status, client.votes_needed());
                 was_free = former.holder == Holder::Free;
-                for (name, _) in status.nodes.iter().filter(|(_, stored)| stored.is_err()) {
+                let may_keep = status
+                    .nodes
+                    .iter()
+                    .filter(|(_, it)| it.is_err() || has_old_key(&former, it));
+                for (name, _) in may_keep {
                     complain(format!(
                         "{name} may still have the key: check it later with `quorlock status`"
                     ));
@@ -98,11 +102,9 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        if !unlock || kept.is_some() || client.is_cluster() {
-            // if this takes too long, the nodes count as the client knows them
-            let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
-            let _ = timeout(left(), probing).await;
-        }
+        // if this takes too long, the nodes count as the client knows them
+        let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
+        let _ = timeout(left(), probing).await;
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
@@ -181,9 +183,10 @@ fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
 
 /// Why the former holder may still have the lock after `unlock`; `None` if it does not have it. A quorum is `needed` nodes.
 fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'static str> {
-    // new keys are those of waiters that compete for the lock
-    let old_keys = owners(now)
-        .filter(|it| owners(former).any(|old| old == *it))
+    let old_keys = now
+        .nodes
+        .iter()
+        .filter(|(_, it)| has_old_key(former, it))
         .count();
     let answers = now.nodes.iter().filter(|(_, it)| it.is_ok()).count();
     let is_kept = match (&former.holder, &now.holder) {
@@ -207,9 +210,10 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
     })
 }
 
-fn owners(status: &LockStatus) -> impl Iterator<Item = &Bytes> {
-    let answers = status.nodes.iter();
-    answers.filter_map(|(_, it)| it.as_ref().ok()?.owner.as_ref())
+/// Whether a node has the key of an owner that `former` has shown. New keys are those of waiters that compete for the lock.
+fn has_old_key(former: &LockStatus, now: &Result<StoredLock, CommandError>) -> bool {
+    let owner = |it: &Result<StoredLock, _>| it.as_ref().ok()?.owner.clone();
+    owner(now).is_some() && former.nodes.iter().any(|(_, old)| owner(old) == owner(now))
 }
 
 fn votes(nodes: &[NodeStatus]) -> usize {

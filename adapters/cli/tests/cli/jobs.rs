@@ -344,6 +344,25 @@ fn unlock_names_a_node_that_may_keep_the_mark() {
     assert!(unlocked.stderr.contains(&words), "{}", unlocked.stderr);
 }
 
+#[test]
+fn unlock_names_a_node_that_refuses_to_delete_the_mark() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let job = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+    assert_eq!(job.code(), 0, "{}", job.stderr);
+    Connection::to(&fleet[2]).order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    let unlocked = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
+    let words = format!("{} may still have the key", fleet[2].port());
+    assert!(unlocked.stderr.contains(&words), "{}", unlocked.stderr);
+    assert_eq!(unlocked.stderr.lines().count(), 1, "{}", unlocked.stderr);
+    assert!(
+        unlocked.stdout.contains("NOREPLICAS"),
+        "{}",
+        unlocked.stdout
+    );
+}
+
 /// The second host finds one mark, one free node and one frozen node. It must not run the job when the mark has expired.
 #[test]
 fn a_job_runs_once_if_two_nodes_are_frozen_one_after_the_other() {
