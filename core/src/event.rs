@@ -191,7 +191,8 @@ pub struct Released {
 /// What the answers to a release mean. `T` is a point in time: the [`Instant`] of the core, or that of an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict<T> {
-    /// The lock was lost before this release. Another client may have got it before your work under the lock ended.
+    /// The lock was lost before the nodes executed this release. Another client may have got it before your work under the lock
+    /// ended. This is also the verdict if the lease has ended while the release was delayed or refused.
     ExpiredEarlier,
     /// A quorum of nodes may still have our key, or their replicas may lack the mark of a job. The release goes on in the background.
     Unverified {
