@@ -93,7 +93,7 @@ struct Flood {
 enum SocketState {
     Connecting {
         attempt: BoxFuture<'static, io::Result<Connected>>,
-        /// The attempt leaves it here when it begins another step.
+        /// The reason to give if the present step times out. The attempt sets it at each step.
         timeout_reason: Arc<Mutex<Option<String>>>,
     },
     Down,

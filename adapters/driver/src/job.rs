@@ -421,7 +421,13 @@ impl Job {
     /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt`.
     async fn marked_for(&self, doubt: &mut Option<Doubt>) -> Option<Duration> {
         let (client, asked) = (self.request.client(), self.now());
-        let status = self.status().await?;
+        let Some(status) = self.status().await else {
+            let nodes = client.nodes().into_iter();
+            doubt.as_mut()?.outage = nodes
+                .filter_map(|it| Some((it.name, it.problem?)))
+                .collect();
+            return None;
+        };
         // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
         let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
@@ -453,7 +459,7 @@ struct Doubt {
     marks_end: Instant,
     /// The nodes that have the mark, and those that have not answered. Empty if this host has seen no mark.
     problems: Box<[(String, Problem)]>,
-    /// The nodes that could not be read, when that has last kept this host from looking for the mark.
+    /// The nodes that could not be used in the last look for the mark that has failed.
     outage: Box<[(String, Problem)]>,
 }
 

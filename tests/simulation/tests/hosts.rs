@@ -1333,6 +1333,25 @@ fn a_host_in_doubt_names_the_outage_that_has_hidden_the_mark() {
     assert!(error.contains("not connected"), "{error}");
 }
 
+/// Each look for the mark times out, so only the failed request names the node.
+#[test]
+fn a_host_in_doubt_names_a_node_that_is_frozen() {
+    let second = Duration::from_secs(1);
+    let world = Hosts::new(1, 0);
+    let [first, other] = [(); 2].map(|()| world.builder().build().unwrap());
+    let turn = world.clone().run(async move {
+        let _guard = first.lock("job").acquire().await.unwrap();
+        let job = other.job("job").every(second * 8);
+        let turn = world.spawn(async move { job.acquire_within(second * 3).await });
+        world.sleep(second).await;
+        world.freeze(0, INTERVAL);
+        turn.await
+    });
+    let error = turn.unwrap_err();
+    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
