@@ -86,9 +86,10 @@ pub(crate) async fn connect(
     let addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
     on_step(TOO_LONG);
     let stream = race(&**runtime, addresses).await?;
-    let Some(tls) = tls else { return Ok(stream) };
-    on_step("it did not answer the TLS handshake in time: does this port use TLS?");
-    tls.secure(&**runtime, stream, host).await
+    match tls {
+        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await,
+        None => Ok(stream),
+    }
 }
 
 /// A lookup that has taken this long is replaced by a new one.

@@ -18,6 +18,7 @@ impl Tls {
         _: &dyn Runtime,
         _: Box<dyn Stream>,
         _: &str,
+        _: impl Fn(&str),
     ) -> io::Result<Box<dyn Stream>> {
         match *self {}
     }

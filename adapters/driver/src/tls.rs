@@ -27,6 +27,10 @@ use crate::runtime::{Runtime, Stream, within};
 /// How long the TLS handshake may take. A server without TLS may never answer it.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The reason for a timeout of the TLS handshake.
+const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may \
+    drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
+
 /// The TLS settings for nodes and sentinels with `rediss://` URLs. By default, the client trusts the same certificates as
 /// the operating system.
 ///
@@ -190,7 +194,9 @@ impl Tls {
         runtime: &dyn Runtime,
         stream: Box<dyn Stream>,
         host: &str,
+        on_step: impl Fn(&str),
     ) -> io::Result<Box<dyn Stream>> {
+        on_step(NO_ANSWER);
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
@@ -199,10 +205,9 @@ impl Tls {
         let connecting = connector.connect(name, Plain(stream));
         match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(io::Error::other(
-                "the server does not answer the TLS handshake: it may be frozen or overloaded, or the \
-                 network may drop packets. If this port has no TLS, use redis:// or redis+sentinel://",
-            )),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                Err(io::Error::other(NO_ANSWER))
+            }
             Err(error) => Err(explained(error)),
         }
     }

@@ -254,11 +254,7 @@ fn the_error_names_the_step_in_which_an_attempt_to_connect_has_timed_out() {
     for (builder, url, words) in [
         (slow_names, "redis://orders".to_owned(), "the name server"),
         (slow_login, format!("redis://{silent}"), "no credentials"),
-        (
-            builder(),
-            format!("rediss://{silent}"),
-            "TLS handshake in time",
-        ),
+        (builder(), format!("rediss://{silent}"), "TLS handshake"),
         (
             builder(),
             format!("redis+sentinel://{silent}/orders"),
