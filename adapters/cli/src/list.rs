@@ -14,7 +14,7 @@ use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
 use crate::nodes::NodeGroup;
-use crate::observer::{CLUSTER_DOWN, KeyLine, Observer, text};
+use crate::observer::{KeyLine, Observer, cluster_error, text};
 use crate::report::complain;
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
@@ -144,23 +144,6 @@ async fn locks_of(
         }
         cursor = next;
     }
-}
-
-/// The error of a node that is cut off from its cluster. Such a node may have an old map of slots, but it still answers `SCAN`.
-///
-/// The user may lack the right to run `CLUSTER INFO`, and with `cluster-allow-reads-when-down` the node serves `GETRANGE`. So this
-/// sends both. A write would block while a failover pauses writes.
-async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
-    let probes: [Vec<&[u8]>; 2] = [
-        vec![b"CLUSTER", b"INFO"],
-        vec![b"GETRANGE", b"quorlock:probe", b"0", b"0"],
-    ];
-    let is_down = |reply: Value<'_>| match reply.as_error() {
-        Some(line) => text(line).starts_with(CLUSTER_DOWN),
-        None => text(reply.as_bytes().unwrap_or_default()).contains("cluster_state:fail"),
-    };
-    let is_down = node.call_all(&probes, is_down).await?.contains(&true);
-    Ok(is_down.then(|| CLUSTER_DOWN.to_owned()))
 }
 
 /// Reads a reply to `GETRANGE`: whether the value is an owner.

@@ -7,6 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join_all};
+use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem, Target, Timing,
 };
@@ -233,6 +234,19 @@ impl Observer {
         join_all(self.urls.iter().filter(is_other).map(ask_seed)).await
     }
 
+    /// Whether the primary that has answered for this lock says that its cluster is down.
+    pub(crate) async fn is_cut_off(&self, lock: &LockStatus) -> bool {
+        let has_answered =
+            |node: &NodeStatus| lock.nodes.iter().any(|(name, _)| *name == node.name);
+        if self.client.is_cluster()
+            && let Some(node) = self.client.nodes().into_iter().find(has_answered)
+            && let Ok(mut node) = self.connect(&node).await
+        {
+            return matches!(cluster_error(&mut node).await, Ok(Some(_)));
+        }
+        false
+    }
+
     /// Opens a new connection to a node, unless the client knows that it can't be used.
     async fn connect(&self, node: &NodeStatus) -> io::Result<AdminConnection> {
         let url = match &node.problem {
@@ -283,6 +297,23 @@ pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
         Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
         Holder::Blocked(_) | Holder::Done(_) | Holder::Free | Holder::Unknown => None,
     }
+}
+
+/// The error of a node that is cut off from its cluster. Such a node may have an old map of slots, but it still answers some commands.
+///
+/// The user may lack the right to run `CLUSTER INFO`, and with `cluster-allow-reads-when-down` the node serves `GETRANGE`. So this
+/// sends both. A write would block while a failover pauses writes.
+pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
+    let probes: [Vec<&[u8]>; 2] = [
+        vec![b"CLUSTER", b"INFO"],
+        vec![b"GETRANGE", b"quorlock:probe", b"0", b"0"],
+    ];
+    let is_down = |reply: Value<'_>| match reply.as_error() {
+        Some(line) => text(line).starts_with(CLUSTER_DOWN),
+        None => text(reply.as_bytes().unwrap_or_default()).contains("cluster_state:fail"),
+    };
+    let is_down = node.call_all(&probes, is_down).await?.contains(&true);
+    Ok(is_down.then(|| CLUSTER_DOWN.to_owned()))
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.

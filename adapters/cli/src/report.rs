@@ -194,7 +194,7 @@ impl AcquiredLine {
 
 impl ReleasedLine {
     /// Describes the release of a part. `held` is how long it was held. `unconfirmed` are the nodes that have not answered
-    /// yet.
+    /// yet, or have refused.
     pub(crate) fn new(
         part: &Part<Release>,
         unconfirmed: &[String],

@@ -18,6 +18,10 @@ use crate::nodes::NodeGroup;
 use crate::observer::{CLUSTER_DOWN, Holding, KeyLine, Observer, text};
 use crate::report::{Millis, NodeLine, Readiness, complain};
 
+/// Why `unlock` does not believe a node.
+const CUT_OFF: &str =
+    "the node of the key says that its cluster is down, so another node may have the lock";
+
 /// One line of the output. In JSON, `event` is the name of the variant.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
@@ -63,22 +67,28 @@ pub(crate) fn status(
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
-        let (mut lock, mut kept, mut was_free) = (None, None, false);
+        let (mut lock, mut kept, mut is_gone) = (None, None, false);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
                 let former = status;
                 status = client.unlock(&key).await.map_err(Failed::usage)?;
                 kept = why_kept(&former, &status, client.votes_needed());
-                was_free = former.holder == Holder::Free;
-                let may_keep = status
-                    .nodes
-                    .iter()
-                    .filter(|(_, it)| it.is_err() || has_old_key(&former, it));
-                for (name, _) in may_keep {
-                    complain(format!(
-                        "{name} may still have the key: check it later with `quorlock status`"
-                    ));
+                if kept.is_none() && timeout(left(), observer.is_cut_off(&status)).await == Ok(true)
+                {
+                    kept = Some(CUT_OFF);
+                }
+                if kept.is_none() && former.holder == Holder::Free {
+                    complain("the lock was free already");
+                }
+                is_gone =
+                    kept.is_none() && !status.nodes.iter().any(|(_, it)| has_old_key(&former, it));
+                for (name, stored) in &status.nodes {
+                    if stored.is_err() || kept.is_none() && has_old_key(&former, stored) {
+                        complain(format!(
+                            "{name} may still have the key: check it later with `quorlock status`"
+                        ));
+                    }
                 }
             }
             // a redirect may have led to a new node
@@ -102,18 +112,17 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        // if this takes too long, the nodes count as the client knows them
-        let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
-        let _ = timeout(left(), probing).await;
+        if !is_gone {
+            // if this takes too long, the nodes count as the client knows them
+            let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
+            let _ = timeout(left(), probing).await;
+        }
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
-            (true, None) if !nodes.iter().any(is_cut_off) => Exit::SUCCESS,
-            (false | true, _) => Exit::UNAVAILABLE,
+            (true, None) => Exit::SUCCESS,
+            (false, _) | (true, Some(_)) => Exit::UNAVAILABLE,
         };
-        if was_free && exit == Exit::SUCCESS {
-            complain("the lock was free already");
-        }
         Ok((lines(&nodes, lock, votes_needed), exit))
     })
 }
@@ -156,11 +165,6 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
             }
         }
     }
-}
-
-/// Such a node may still serve reads, while another primary has its slots and the lock.
-fn is_cut_off(node: &NodeStatus) -> bool {
-    matches!(&node.problem, Some(Problem::Server(it)) if it.message().starts_with(CLUSTER_DOWN))
 }
 
 fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {

@@ -212,6 +212,8 @@ fn list_and_unlock_do_not_believe_a_node_that_serves_reads_while_its_cluster_is_
     let _turn = turn::take();
     let options = Options::new().with_line("cluster-allow-reads-when-down yes");
     let node = whole_cluster(options);
+    // it has lost its replicas too, and that error comes first for a write
+    Connection::to(&node).order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     // the client keeps the slot of `job`
     Connection::to(&node).order(&["CLUSTER", "DELSLOTS", "0"]);
     wait_until("the cluster is down", || {
@@ -224,8 +226,7 @@ fn list_and_unlock_do_not_believe_a_node_that_serves_reads_while_its_cluster_is_
     ] {
         let asked = outcome(quorlock_on(command, &[node.url()], arguments));
         assert_eq!(asked.code(), 69, "{command}: {}", asked.stderr);
-        let said = asked.stdout + &asked.stderr;
-        assert!(said.contains("CLUSTERDOWN"), "{said}");
+        assert!(asked.stderr.contains("cluster is down"), "{}", asked.stderr);
     }
 }
 

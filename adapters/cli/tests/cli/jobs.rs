@@ -328,6 +328,8 @@ fn a_key_that_is_no_lock_is_not_taken_away() {
         assert_eq!(unlocked.code(), 69, "{}", unlocked.stdout);
         let words = "was not taken away";
         assert!(unlocked.stderr.contains(words), "{}", unlocked.stderr);
+        let is_vague = key == "text" && unlocked.stderr.contains("may still have");
+        assert!(!is_vague, "{}", unlocked.stderr);
     }
 }
 
