@@ -6,12 +6,12 @@ use quorlock_core::commands::{Locks, Operation};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::server::{counter, script};
 use quorlock_core::{
-    AcquireRequest, ClientId, Config, ConfigError, CoreClient, Credentials, Event, Fencing, Output,
-    Problem, Ttl, Wait,
+    AcquireRequest, ClientId, Config, ConfigError, CoreClient, Credentials, Event, Fencing, Keys,
+    LockId, Output, Problem, Ttl, Wait,
 };
 
 use crate::support::wire::{HELLO, RUN, Wire, commands, info, written};
-use crate::support::{Said, TTL, World, at, config, millis, node};
+use crate::support::{Said, TTL, World, acquired, at, config, millis, node};
 
 fn with_password(username: Option<&str>) -> Config {
     let mut config = config(1);
@@ -363,16 +363,57 @@ fn a_new_lock_waits_only_for_the_release_of_its_own_key() {
     again(&mut wire, "c");
     wire.client.release(wire.now, b).unwrap();
     again(&mut wire, "a");
-    let sent = wire.sent();
-    let keys: Vec<_> = commands(sent.as_bytes())
-        .iter()
-        .map(|call| call[3].clone())
-        .collect();
-    assert_eq!(
-        keys,
-        ["c", "a", "a"],
-        "c, the release of both, and the next lock on a"
-    );
+    let sent = commands(wire.sent().as_bytes());
+    let calls: Vec<_> = sent.iter().map(|call| (&*call[1], &*call[3])).collect();
+    let (acquire, release) = (script::ACQUIRE.sha, script::RELEASE.sha);
+    assert_eq!(calls, [(acquire, "c"), (release, "a"), (acquire, "a")]);
+}
+
+/// The first key of the new lock is another one.
+#[test]
+fn a_lock_of_several_keys_is_sent_after_the_release_of_one_of_them() {
+    let (mut wire, lock) = holding();
+    wire.client.release(wire.now, lock).unwrap();
+    let keys = Keys::new(["a", "key"]).unwrap();
+    let request = AcquireRequest::all(keys, Ttl::from_millis(1_000));
+    wire.client.acquire(wire.now, request).unwrap();
+    let sent = commands(wire.sent().as_bytes());
+    assert_eq!((sent.len(), &*sent[0][1]), (2, script::RELEASE.sha));
+}
+
+/// A client that holds the lock of `key`.
+fn holding() -> (Wire, LockId) {
+    let mut wire = Wire::ready(config(1));
+    wire.acquire();
+    wire.sent();
+    wire.receive("*3\r\n:1\r\n:0\r\n:17\r\n");
+    let lock = acquired(wire.events().remove(0)).lock;
+    (wire, lock)
+}
+
+#[test]
+fn a_client_tells_its_holder_from_its_waiter() {
+    let (mut wire, holder) = holding();
+    let request = World::request(Wait::Forever);
+    let waiter = wire.client.acquire(wire.now, request).unwrap();
+    let client = &wire.client;
+    assert!(client.is_granted(holder) && !client.is_queued(holder));
+    assert!(client.is_queued(waiter) && !client.is_granted(waiter));
+    let holds = |key| client.holds_any(&Keys::new([key]).unwrap());
+    assert!(holds("key") && !holds("other"));
+}
+
+#[test]
+fn a_lock_that_its_caller_expires_or_detaches_is_not_renewed() {
+    let (mut expired, lock) = holding();
+    expired.client.expire(expired.now, lock);
+    assert!(matches!(expired.events()[..], [Event::Lost(_)]));
+    let (mut detached, lock) = holding();
+    detached.client.detach(detached.now, lock).unwrap();
+    for mut wire in [expired, detached] {
+        wire.to(at(TTL / 2));
+        assert!(!wire.sent().contains(script::EXTEND.sha));
+    }
 }
 
 #[test]

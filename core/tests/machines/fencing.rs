@@ -3,13 +3,13 @@
 use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::{
-    AcquireRequest, Config, Event, Fairness, Fencing, FencingToken, Problem, Quorum, Replication,
-    RestartCheck, Ttl, Wait,
+    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, Owner, Problem,
+    Quorum, Replication, RestartCheck, Ttl, Wait,
 };
 
 use crate::support::{
-    Command, Said, World, acquired, at, clock, config, encoded, failed, failure, held, node, nodes,
-    up,
+    CLIENT_ID, Command, Said, World, acquired, at, clock, config, encoded, failed, failure, held,
+    node, nodes, up,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -638,6 +638,22 @@ fn a_node_that_refuses_our_token_after_the_grant_is_repaired_early() {
     world.answer(1, &renewal, Said::Done);
     world.answer(2, &renewal, Said::Missing);
     assert_eq!(world.command(Operation::Repair).to, nodes(&[2]));
+}
+
+/// `SET` would take only the first of several keys, and would grant a free lock to a worker whose ticket is void.
+#[test]
+fn several_keys_and_adoptions_always_use_a_script() {
+    let mut world = world_of(&[0, 0, 0], true);
+    world.acquire_all(&["a", "b"], Wait::Try);
+    world.command(Operation::Acquire);
+    let (owner, token) = (Owner::new(CLIENT_ID, 99), None);
+    let request = AcquireRequest {
+        adopts: Some(Detached { owner, token }),
+        ..World::request(Wait::Forever)
+    };
+    world.set.acquire(world.now, request).unwrap();
+    world.command(Operation::HandOver);
+    world.no_command();
 }
 
 #[test]

@@ -518,6 +518,28 @@ fn a_job_whose_key_was_gone_may_have_run_twice() {
     assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
 }
 
+/// Another host may be running the job, and may fail.
+#[test]
+fn a_lost_lock_and_a_lock_of_several_keys_leave_no_mark() {
+    let mut world = World::new(1);
+    let lost = world.hold();
+    world
+        .set
+        .finish(at(VALIDITY), lost, millis(60_000))
+        .unwrap();
+    world.command(Operation::Release);
+
+    let mut world = World::new(1);
+    let several = world.acquire_all(&["a", "b"], Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer_all(&acquire, &Said::Done);
+    world
+        .set
+        .finish(world.now, several, millis(60_000))
+        .unwrap();
+    world.command(Operation::Release);
+}
+
 #[test]
 fn a_node_that_can_not_mark_a_job_takes_no_mark_from_others() {
     let mut world = World::new(3);
@@ -1043,6 +1065,32 @@ fn after_an_adoption_closing_does_not_wait_for_a_node_that_was_down() {
     let release = world.command(Operation::Release);
     world.answer_all(&release, &Said::Done);
     assert!(world.set.is_closed());
+}
+
+/// The adoption has one of three nodes. Only a rival can give the other two back, and only while the lease lasts.
+#[test]
+fn an_adoption_gives_up_if_the_lock_is_gone_on_a_quorum_or_its_lease_is_over() {
+    let (gone, rival) = (Said::HeldByOther(None), held(TTL));
+    for (refusal, now, gives_up) in [(&gone, 0, true), (&rival, 0, false), (&rival, TTL, true)] {
+        let mut world = World::new(3);
+        let request = AcquireRequest {
+            adopts: Some(Detached {
+                owner: other_owner(),
+                token: None,
+            }),
+            requested: Some(at(0)),
+            ..World::request(Wait::Forever)
+        };
+        world.now = at(now);
+        world.set.acquire(world.now, request).unwrap();
+        let command = world.command(Operation::HandOver);
+        world.answer(0, &command, both(Said::Done, Said::Done));
+        for index in [1, 2] {
+            world.answer(index, &command, both(Said::Missing, refusal.clone()));
+        }
+        let has_failed = matches!(world.poll_event(), Some(Event::AcquireFailed(_)));
+        assert_eq!(has_failed, gives_up, "{refusal:?} at {now}");
+    }
 }
 
 /// Two clients have some of the nodes each. Both return them to the former owner and try again.
