@@ -79,6 +79,21 @@ fn a_silent_node_is_not_waited_for_without_end() {
     );
 }
 
+/// If the first two nodes disagree, the third one decides.
+#[test]
+fn the_timer_gives_the_last_node_more_time_if_its_answer_matters() {
+    for (second, timeout) in [("a", 201), ("b", 800)] {
+        let mut world = World::new(3);
+        world.set.inspect(world.now, "key", 0).unwrap();
+        let id = world.command(Operation::Inspect).id;
+        for (index, owner) in [(0, "a"), (1, second)] {
+            let answer = Answer::Inspect(Ok(stored(owner)));
+            world.set.handle_answer(at(1), node(index), id, answer);
+        }
+        assert_eq!(world.set.poll_timeout(), Some(at(timeout)));
+    }
+}
+
 #[test]
 fn a_client_that_closes_answers_what_is_open() {
     let mut world = World::new(1);
