@@ -38,10 +38,7 @@ pub(crate) struct Command {
 impl Commands {
     /// `SET NX PX`, and a script that compares and deletes.
     pub(crate) fn plain(nodes: &[Server]) -> Self {
-        let load = |node| Connection::to(node).call(&["SCRIPT", "LOAD", RELEASE]);
-        let digests: Vec<_> = nodes.iter().map(load).collect();
-        // $40, and the digest between the ends of two lines
-        let digest = String::from_utf8_lossy(&digests[0].bytes()[5..45]).into_owned();
+        let digest = load(nodes, RELEASE);
         let owner = "0123456789abcdef0123";
         let command = |words: &[&str]| {
             let words = words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len()));
@@ -113,6 +110,14 @@ impl Command {
         }
         bytes
     }
+}
+
+/// Loads a script on all nodes, and returns its digest.
+pub(crate) fn load(nodes: &[Server], script: &str) -> String {
+    let load = |node| Connection::to(node).call(&["SCRIPT", "LOAD", script]);
+    let digests: Vec<_> = nodes.iter().map(load).collect();
+    // $40, and the digest between the ends of two lines
+    String::from_utf8_lossy(&digests[0].bytes()[5..45]).into_owned()
 }
 
 /// How many lines end in these bytes.

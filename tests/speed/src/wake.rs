@@ -13,6 +13,7 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Server};
 
 use crate::Effort;
+use crate::commands::load;
 use crate::figures::{p50_and_p99, table};
 use crate::round::shared_clock;
 use crate::subject::{Subject, urls};
@@ -25,19 +26,29 @@ const SUBJECTS: [Subject; 5] = [
     Subject::Rslock,
 ];
 
+/// The columns without a library.
+const RAW: [&str; 2] = ["raw message and command", "with a release script"];
+
+/// The shortest release that wakes a waiter on Redis 7: it compares, deletes and publishes.
+const RELEASE: &str = "if redis.call('GET',KEYS[1])==ARGV[1] then \
+    redis.call('DEL',KEYS[1]) return redis.call('PUBLISH','wake','free') end";
+
 /// How long a client keeps the lock: the other one has found it taken by then, and waits.
 const HELD: Duration = Duration::from_millis(4);
 
 /// A table of the time from the release to the grant of the waiter.
 pub(crate) fn measure(fleet: &Fleet, effort: &Effort) -> String {
     let names = SUBJECTS.map(Subject::name);
-    let heads = [&["nodes", "raw message and command"][..], &names].concat();
+    let heads = [&["nodes"][..], &RAW, &names].concat();
+    let digest = load(fleet, RELEASE);
+    let script = ["EVALSHA", &digest, "1", "raw wake", "holder"];
     let rows = effort.nodes.iter().map(|nodes| {
         let nodes = &fleet[..*nodes];
-        let mut took = vec![Vec::new(); 1 + SUBJECTS.len()];
+        let mut took = vec![Vec::new(); RAW.len() + SUBJECTS.len()];
         for _ in 0..effort.rounds {
-            took[0].extend(raw(nodes, effort.span));
-            for (subject, took) in SUBJECTS.iter().zip(&mut took[1..]) {
+            took[0].extend(raw(nodes, &["PUBLISH", "wake", "free"], effort.span));
+            took[1].extend(raw(nodes, &script, effort.span));
+            for (subject, took) in SUBJECTS.iter().zip(&mut took[RAW.len()..]) {
                 took.extend(wakes(*subject, nodes, effort.span));
             }
         }
@@ -88,25 +99,28 @@ pub(crate) fn wait(subject: Subject, urls: &[String]) {
     }
 }
 
-/// A wake-up without any lock logic: one thread publishes a message, and the other one, which waits for it, sends a
-/// command. It waits for a majority of the nodes each time. That is always the first nodes of the list, not the fastest ones.
-fn raw(nodes: &[Server], span: Duration) -> Vec<Duration> {
+/// A wake-up without any lock logic: one thread sends `release`, which publishes a message. The other thread waits for that
+/// message, and sends a command. It waits for a majority of the nodes each time. That is always the first nodes of the list, not
+/// the fastest ones.
+fn raw(nodes: &[Server], release: &[&str], span: Duration) -> Vec<Duration> {
     let connect = || nodes.iter().map(Connection::to).collect::<Vec<_>>();
     let (mut holder, mut listener, mut waiter) = (connect(), connect(), connect());
     for connection in &mut listener {
         connection.call(&["SUBSCRIBE", "wake"]);
     }
     let publish = move |both: &Barrier| {
+        ask(&mut holder, &["SET", "raw wake", "holder"]);
         both.wait();
         thread::sleep(HELD);
         let released = shared_clock();
-        ask(&mut holder, &["PUBLISH", "wake", "free"]);
+        ask(&mut holder, release);
         released
     };
     let answer = || {
         let (majority, others) = listener.split_at_mut(nodes.len() / 2 + 1);
         hear(majority);
-        let granted = ask(&mut waiter, &["SET", "raw wake", "owner", "PX", "1000"]);
+        // another key, because a node outside the majority may execute this before the release
+        let granted = ask(&mut waiter, &["SET", "raw grant", "owner", "PX", "1000"]);
         for node in others {
             node.receive().expect("a message");
         }
