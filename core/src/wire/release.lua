@@ -5,6 +5,19 @@
 --   1: released. 0: the key was gone. -1: another owner has it, and it stays.
 local keys, args = KEYS, ARGV
 local count = #keys
+-- A single lock needs no lists. That saves about a tenth of the instructions.
+if count == 1 then
+  local holder = redis.pcall('GET', keys[1])
+  if holder == args[1] then
+    redis.call('DEL', keys[1])
+    redis.pcall(args[3] and 'SPUBLISH' or 'PUBLISH', args[2], 'free')
+    return 1
+  end
+  -- An error is a table. Then MGET decides, which treats a key of another type as missing.
+  if type(holder) ~= 'table' then
+    return {holder and -1 or 0}
+  end
+end
 local holders = redis.call('MGET', unpack(keys))
 -- Usually all locks are ours. To build the two lists would then add a fifth to the time.
 local own, codes = keys, nil

@@ -75,7 +75,7 @@ pub const INSPECT: Script = Script {
 
 /// Releases locks, which may belong to several owners.
 pub const RELEASE: Script = Script {
-    sha: "fa73046d6bc74a9f2cb0063abe9a4889e7c6d22b",
+    sha: "a8a1cae3b15afacb8e65ecbe103099bf26ed2500",
     text: include_str!("release.lua"),
 };
 

@@ -9,8 +9,9 @@
 
 use core::time::Duration;
 
+use quorlock_core::server::script::RELEASE;
 use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Problem, RestartCheck};
-use quorlock_tests::connection::Connection;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
 use quorlock_tests::servers::{Options, Server, calls, statistics};
@@ -20,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
+    a_release_deletes_and_reports_only_our_keys,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
 );
@@ -54,6 +56,49 @@ fn a_free_lock_is_taken_without_a_script(plain: &Options) {
             assert_eq!(calls("evalsha") - scripts, 10);
             client.close(PATIENCE).await;
         });
+    }
+}
+
+/// The script has one way for a single lock, and another way for several locks.
+fn a_release_deletes_and_reports_only_our_keys(plain: &Options) {
+    const STORED: [&str; 4] = ["list", "ours-1", "ours-2", "theirs"];
+    let cases: [(&[&str], &str); 7] = [
+        (&["ours-1"], ":1"),
+        (&["missing"], "*1 :0"),
+        (&["list"], "*1 :0"),
+        (&["theirs"], "*1 :-1"),
+        (&["ours-1", "ours-2"], ":1"),
+        (&["missing", "ours-1", "list"], "*3 :0 :1 :0"),
+        (&["ours-1", "theirs", "ours-2"], "*3 :1 :-1 :1"),
+    ];
+    let server = Server::start(plain);
+    let mut holder = Connection::to(&server);
+    holder.call(&["RPUSH", "list", "we"]);
+    for (subscribe, sharded) in [("SUBSCRIBE", None), ("SSUBSCRIBE", Some("sharded"))] {
+        for (locks, expected) in cases {
+            holder.order(&["MSET", "ours-1", "we", "ours-2", "we", "theirs", "they"]);
+            // here each channel has the name of its lock
+            let mut waiters = Vec::new();
+            for lock in locks {
+                let mut waiter = Connection::to(&server);
+                waiter.call(&[subscribe, lock]);
+                waiters.push(waiter);
+            }
+            let (count, owners) = (locks.len().to_string(), vec!["we"; locks.len()]);
+            let call = ["EVAL", RELEASE.text, &count];
+            let reply = holder.call(&[&call, locks, &owners, locks, sharded.as_slice()].concat());
+            let reply = String::from_utf8_lossy(reply.bytes()).replace("\r\n", " ");
+            assert_eq!(reply.trim_end(), expected, "{locks:?}");
+
+            let is_released = |key: &str| key.starts_with("ours") && locks.contains(&key);
+            let left: Vec<_> = STORED.into_iter().filter(|it| !is_released(it)).collect();
+            assert_eq!(keys(&server), left, "{locks:?}");
+            for (lock, waiter) in locks.iter().zip(&mut waiters) {
+                // a message would arrive before the reply
+                let is_told = waiter.call(&["PING"]).bytes().ends_with(b"free\r\n");
+                assert_eq!(is_told, is_released(lock), "{subscribe} {lock}, {locks:?}");
+            }
+        }
     }
 }
 
