@@ -57,7 +57,7 @@ impl NodeGroup {
             })?,
         };
         let group = groups.into_iter().nth(index);
-        group.ok_or_else(|| Failed::usage("there is no shard"))
+        group.ok_or_else(|| Failed::usage("there are no shards: give at least one"))
     }
 
     /// The nodes, if there is only one group.

@@ -34,7 +34,7 @@ pub enum PlacementError {
     )]
     NoNumber,
     /// There are no shards.
-    #[error("there is no shard")]
+    #[error("there are no shards: give at least one")]
     NoShard,
 }
 

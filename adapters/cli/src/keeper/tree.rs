@@ -20,7 +20,7 @@ use super::starter;
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
 const ADOPTS: bool = cfg!(target_os = "linux");
 
-/// How often a [`walk`] looks at the children of this process, at most. A command may leave new orphans without end.
+/// A [`walk`] lists the children of this process at most this many times. A command may leave new orphans without end.
 const MOST_LOOKS: usize = 4;
 
 /// The command and its descendants.
