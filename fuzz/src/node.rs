@@ -1,10 +1,11 @@
 //! Any bytes of requests for the embedded node, over several connections and with a clock that steps.
 
 use core::time::Duration;
+use std::sync::LazyLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use quorlock_core::server::script;
+use quorlock_core::server::script::{self, Script};
 use quorlock_embedded::{
     ConnectionId, Incarnation, Node, Progress, ServerConfig, ServerLimits, ServerTime,
 };
@@ -20,76 +21,51 @@ enum Step<'a> {
     Command(u8, Vec<u8>, Option<&'a [u8]>),
     Connect,
     Disconnect(u8),
+    /// Takes the messages for subscribers. Without this step, they pile up.
+    Messages,
+    /// A call of a script. The first `length` of the values are its keys and arguments.
+    Script {
+        connection: u8,
+        script: u8,
+        keys: u8,
+        length: u8,
+        values: [u8; 15],
+    },
 }
 
-/// Names of commands, keys and options, so that the fuzzer finds valid requests.
-const WORDS: [&[u8]; 60] = [
-    b"PING",
-    b"HELLO",
-    b"2",
-    b"3",
-    b"AUTH",
-    b"default",
-    b"secret",
-    b"SETNAME",
-    b"CLIENT",
-    b"ID",
-    b"INFO",
-    b"LIST",
-    b"KILL",
-    b"GETNAME",
-    b"SELECT",
-    b"SCRIPT",
-    b"LOAD",
-    b"EXISTS",
-    b"FLUSH",
-    b"EVAL",
-    b"EVALSHA",
-    b"SET",
-    b"GET",
-    b"DEL",
-    b"NX",
-    b"XX",
-    b"PX",
-    b"EX",
-    b"PXAT",
-    b"EXAT",
-    b"KEEPTTL",
-    b"PTTL",
-    b"TTL",
-    b"PEXPIRE",
-    b"EXPIRE",
-    b"PERSIST",
-    b"PEXPIRETIME",
-    b"LPUSH",
-    b"RPUSH",
-    b"LPOP",
-    b"LRANGE",
-    b"LLEN",
-    b"KEYS",
-    b"SCAN",
-    b"DBSIZE",
-    b"FLUSHALL",
-    b"TYPE",
-    b"TIME",
-    b"COMMAND",
-    b"QUIT",
-    b"RESET",
-    b"k",
-    b"l",
-    b"*",
+/// The commands and options of the node, so that the fuzzer finds valid requests.
+const NAMES: &str = "ASKING AUTH CLIENT CLUSTER DBSIZE DEL ECHO EVAL EVALSHA EXISTS FLUSHALL FLUSHDB GET HELLO INFO KEYS LPUSH \
+    LRANGE PERSIST PEXPIRE PING PTTL PUBLISH QUIT RPUSH SCRIPT SELECT SET SPUBLISH SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE TIME TTL \
+    TYPE UNSUBSCRIBE WAIT ZADD ZSCORE \
+    CH EX EXAT FLUSH GETNAME GT ID KEEPTTL KILL LOAD NX PX PXAT SETNAME SLOTS XX * 2 3 default secret";
+
+/// Keys, owners, numbers, and the names of two waiters.
+const VALUES: [&[u8]; 12] = [
+    b"",
     b"0",
     b"1",
     b"-1",
     b"1000",
+    b"1700000000000001",
     b"9223372036854775807",
-    b"owner",
+    b"-9223372036854775808",
+    b"k",
+    b"l",
+    &[b'1'; 66],
+    &[b'2'; 66],
 ];
+
+/// All names and values, and the text and digest of each script.
+static WORDS: LazyLock<Vec<&[u8]>> = LazyLock::new(|| {
+    let scripts = scripts().into_iter().flat_map(|it| [it.text, it.sha]);
+    let texts = scripts.chain(NAMES.split(' ')).map(str::as_bytes);
+    texts.chain(VALUES).collect()
+});
 
 /// Limits of the node that the fuzzer can reach.
 const LIMITS: ServerLimits = ServerLimits {
-    arguments: 16,
-    bulk: 2_048,
+    arguments: 18,
+    bulk: 5_000,
     channels: 4,
     connections: 4,
     keys: 8,
@@ -104,7 +80,8 @@ const MEMORY: u64 = 512 * 1024;
 
 /// Runs the steps. Checks that
 /// - every reply is complete RESP, directly after its request;
-/// - unread input is at most one unfinished request;
+/// - messages for subscribers are complete RESP too;
+/// - unread input is at most one unfinished request, unless the connection waits for replicas;
 /// - a closed connection gets no replies;
 /// - the memory stays within its limit, however long the run is.
 pub fn check(input: &[u8]) {
@@ -169,13 +146,11 @@ impl Run {
                 };
             }
             Step::Command(choice, words, last) => {
-                let mut request = BytesMut::new();
                 // a word may be the text of a script: more of them than the node accepts would only measure the request itself
                 let words = words.iter().take(2 * LIMITS.arguments);
-                let mut arguments: Vec<&[u8]> = words.map(|&word| argument(word)).collect();
+                let mut arguments: Vec<&[u8]> = words.map(|&word| pick(&WORDS, word)).collect();
                 arguments.extend(last);
-                encode::command(&mut request, &arguments);
-                self.send(choice, &request);
+                self.call(choice, &arguments);
             }
             Step::Connect => self.connect(),
             Step::Disconnect(choice) => {
@@ -184,7 +159,33 @@ impl Run {
                     self.node.disconnect(connection.id);
                 }
             }
+            Step::Messages => {
+                while let Some((_, messages)) = self.node.poll_push() {
+                    assert_replies(&messages);
+                }
+            }
+            Step::Script {
+                connection,
+                script,
+                keys,
+                length,
+                values,
+            } => {
+                let text = pick(&scripts(), script).text.as_bytes();
+                assert!(text.len() <= LIMITS.bulk, "raise the limit for this script");
+                let keys = [b'0' + keys % 5];
+                let values = values.iter().take(usize::from(length) % (values.len() + 1));
+                let mut arguments = vec![b"EVAL", text, &keys];
+                arguments.extend(values.map(|&value| pick(&VALUES, value)));
+                self.call(connection, &arguments);
+            }
         }
+    }
+
+    fn call(&mut self, choice: u8, arguments: &[&[u8]]) {
+        let mut request = BytesMut::new();
+        encode::command(&mut request, arguments);
+        self.send(choice, &request);
     }
 
     fn connect(&mut self) {
@@ -220,10 +221,15 @@ impl Run {
                 self.node
                     .handle_input(self.now, connection.id, &mut connection.input, &mut output);
             assert_replies(&output);
-            if progress == Progress::Idle {
-                break;
+            match progress {
+                Progress::Full => assert!(output.len() >= LIMITS.output, "full without output"),
+                Progress::Idle => break,
+                Progress::Waiting => {
+                    // a host would stop reading, and not store more and more requests
+                    connection.input.clear();
+                    break;
+                }
             }
-            assert!(output.len() >= LIMITS.output, "full without output");
         }
         let left = connection.input.len();
         // a bulk string with its line end, or a line that is not complete
@@ -238,17 +244,12 @@ impl Run {
     }
 }
 
-/// A word from the list, or the text or digest of a script.
-fn argument(word: u8) -> &'static [u8] {
-    let choice = usize::from(word) % (WORDS.len() + 2 * script::ALL.len());
-    if let Some(word) = WORDS.get(choice) {
-        return word;
-    }
-    let choice = choice - WORDS.len();
-    match script::ALL.get(choice) {
-        Some(script) => script.text.as_bytes(),
-        None => script::ALL[choice - script::ALL.len()].sha.as_bytes(),
-    }
+fn scripts() -> Vec<Script> {
+    [&script::ALL[..], &[script::INSPECT]].concat()
+}
+
+fn pick<T: Copy>(list: &[T], choice: u8) -> T {
+    list[usize::from(choice) % list.len()]
 }
 
 fn assert_replies(mut output: &[u8]) {
