@@ -100,7 +100,7 @@ pub enum Output {
     /// [`Timing::stall_limit`](crate::Timing::stall_limit).
     Probe(Conn),
     /// There is nothing else to do. Wait for the sockets and for requests until this time, then call
-    /// [`handle_timeout`](CoreClient::handle_timeout). `None` means that there is no timeout.
+    /// [`handle_timeout`](CoreClient::handle_timeout). The time may be now. `None` means that there is no timeout.
     Sleep(Option<Instant>),
     /// There are bytes to write on this connection: call [`write`](CoreClient::write).
     Write(Conn),
