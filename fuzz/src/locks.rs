@@ -1,13 +1,15 @@
 //! Calls that an application makes, chosen by the fuzzer, and the order of events that a lock may have.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
+use bytes::Bytes;
 use quorlock_core::commands::Locks;
 use quorlock_core::event::LeaseLostCause;
 use quorlock_core::{
-    AcquireRequest, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, RequestError,
-    Ttl, UnknownLock, Wait,
+    AcquireRequest, CoreClient, Detached, Event, ExtendRequestError, Instant, Keys, LockId, Owner,
+    RequestError, Ttl, UnknownLock, Wait,
 };
 
 /// One call. It names a lock of the run by a number, and times are in milliseconds.
@@ -19,10 +21,19 @@ pub(crate) enum Intent {
         wait: Patience,
         auto_extend: bool,
     },
+    /// Takes a lock over that was detached, with this lease.
+    Adopt(u8, u16, Patience),
     Cancel(u8),
     Close(u16),
+    Detach(u8),
     Extend(u8, u16),
+    /// Releases a lock, and marks its job as done for this time.
+    Finish(u8, u16),
+    /// Asks who holds a key.
+    Inspect(u8),
     Release(u8),
+    /// Deletes the key of a lock, as another client would.
+    Unlock(u8),
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
@@ -32,53 +43,45 @@ pub(crate) enum Patience {
     Try,
 }
 
-/// The calls that `Locks` and `Client` share.
-pub(crate) trait LockCalls {
-    fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError>;
-    fn cancel(&mut self, now: Instant, lock: LockId);
-    fn close(&mut self, now: Instant, deadline: Instant);
-    fn extend(&mut self, now: Instant, lock: LockId, ttl: Ttl)
-    -> Result<usize, ExtendRequestError>;
-    fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock>;
+impl Patience {
+    fn starting_at(self, now: Instant) -> Wait {
+        match self {
+            Self::Forever => Wait::Forever,
+            Self::Millis(span) => Wait::Until(now + millis(span)),
+            Self::Try => Wait::Try,
+        }
+    }
 }
 
-macro_rules! locks {
-    ($set:ty) => {
-        impl LockCalls for $set {
-            fn acquire(
-                &mut self,
-                now: Instant,
-                request: AcquireRequest,
-            ) -> Result<LockId, RequestError> {
-                Self::acquire(self, now, request)
-            }
+/// Declares [`LockCalls`], and passes each call on to the method with the same name.
+macro_rules! lock_calls {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        /// The calls that `Locks` and `CoreClient` share.
+        pub(crate) trait LockCalls {
+            $(fn $name(&mut self, $($argument: $type),*) $(-> $result)?;)*
+        }
 
-            fn cancel(&mut self, now: Instant, lock: LockId) {
-                Self::cancel(self, now, lock);
-            }
+        impl LockCalls for CoreClient {
+            $(fn $name(&mut self, $($argument: $type),*) $(-> $result)? { self.$name($($argument),*) })*
+        }
 
-            fn close(&mut self, now: Instant, deadline: Instant) {
-                Self::close(self, now, deadline);
-            }
-
-            fn extend(
-                &mut self,
-                now: Instant,
-                lock: LockId,
-                ttl: Ttl,
-            ) -> Result<usize, ExtendRequestError> {
-                Self::extend(self, now, lock, ttl)
-            }
-
-            fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
-                Self::release(self, now, lock)
-            }
+        impl LockCalls for Locks {
+            $(fn $name(&mut self, $($argument: $type),*) $(-> $result)? { self.$name($($argument),*) })*
         }
     };
 }
 
-locks!(CoreClient);
-locks!(Locks);
+lock_calls! {
+    fn acquire(now: Instant, request: AcquireRequest) -> Result<LockId, RequestError>;
+    fn cancel(now: Instant, lock: LockId);
+    fn close(now: Instant, deadline: Instant);
+    fn detach(now: Instant, lock: LockId) -> Result<(), UnknownLock>;
+    fn extend(now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendRequestError>;
+    fn finish(now: Instant, lock: LockId, span: Duration) -> Result<(), UnknownLock>;
+    fn inspect(now: Instant, key: Bytes, user_data: u64) -> Result<(), RequestError>;
+    fn release(now: Instant, lock: LockId) -> Result<(), UnknownLock>;
+    fn unlock(now: Instant, key: Bytes, owner: Owner) -> Result<(), RequestError>;
+}
 
 impl Intent {
     /// Makes the call, and tells `lives` if it was accepted. The caller must poll events next.
@@ -90,22 +93,17 @@ impl Intent {
                 wait,
                 auto_extend,
             } => {
-                let request = AcquireRequest {
-                    keys: keys(key),
-                    ttl: lease(ttl),
-                    wait: match wait {
-                        Patience::Forever => Wait::Forever,
-                        Patience::Millis(span) => Wait::Until(now + millis(span)),
-                        Patience::Try => Wait::Try,
-                    },
-                    auto_extend,
-                    user_data: lives.next_user_data(),
-                    adopts: None,
-                    fairness: None,
-                    requested: None,
-                };
-                if let Ok(lock) = locks.acquire(now, request) {
-                    lives.started(lock);
+                let mut request = AcquireRequest::all(keys(key), lease(ttl));
+                (request.wait, request.auto_extend) = (wait.starting_at(now), auto_extend);
+                lives.acquire(locks, now, request);
+            }
+            Self::Adopt(choice, ttl, wait) => {
+                if let Some((key, grant)) = lives.pick_grant(choice)
+                    && lives.is_detached(grant.owner)
+                {
+                    let mut request = AcquireRequest::new(key, lease(ttl));
+                    (request.wait, request.adopts) = (wait.starting_at(now), Some(grant));
+                    lives.acquire(locks, now, request);
                 }
             }
             Self::Cancel(choice) => {
@@ -118,16 +116,39 @@ impl Intent {
                 locks.close(now, now + millis(span));
                 lives.closing();
             }
+            Self::Detach(choice) => {
+                if let Some(lock) = lives.pick(choice) {
+                    lives.detach_asked(lock, locks.detach(now, lock).is_ok());
+                }
+            }
             Self::Extend(choice, ttl) => {
                 if let Some(lock) = lives.pick(choice) {
                     // the events show whether it was refused
                     let _accepted = locks.extend(now, lock, lease(ttl));
                 }
             }
+            Self::Finish(choice, span) => {
+                if let Some(lock) = lives.pick(choice) {
+                    lives.release_asked(lock, locks.finish(now, lock, millis(span)).is_ok());
+                }
+            }
+            Self::Inspect(key) => {
+                let number = lives.inspections.last().map_or(0, |last| last + 1);
+                if locks
+                    .inspect(now, keys(key).first().clone(), number)
+                    .is_ok()
+                {
+                    lives.inspections.insert(number);
+                }
+            }
             Self::Release(choice) => {
                 if let Some(lock) = lives.pick(choice) {
-                    let accepted = locks.release(now, lock).is_ok();
-                    lives.release_asked(lock, accepted);
+                    lives.release_asked(lock, locks.release(now, lock).is_ok());
+                }
+            }
+            Self::Unlock(choice) => {
+                if let Some((key, grant)) = lives.pick_grant(choice) {
+                    assert_eq!(locks.unlock(now, key, grant.owner).is_err(), lives.closing);
                 }
             }
         }
@@ -135,7 +156,7 @@ impl Intent {
 }
 
 /// One of four keys, or two of them if the highest bit is set.
-fn keys(choice: u8) -> Keys {
+pub(crate) fn keys(choice: u8) -> Keys {
     let first = choice % 4;
     let other = (first + 1 + choice / 4 % 3) % 4;
     let count = if choice < 128 { 1 } else { 2 };
@@ -156,6 +177,10 @@ pub(crate) fn millis(span: u16) -> Duration {
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycles {
     lives: Vec<Life>,
+    /// The owners of the locks that were detached.
+    detached: Vec<Owner>,
+    /// The user data of the inspections without a result.
+    inspections: BTreeSet<u64>,
     closing: bool,
     closed: bool,
 }
@@ -163,6 +188,10 @@ pub(crate) struct Lifecycles {
 #[derive(Debug)]
 struct Life {
     lock: LockId,
+    /// Its first key.
+    key: Bytes,
+    /// Its owner and token, once it is granted.
+    grant: Option<Detached>,
     stage: Stage,
     /// `release` was accepted, so one `Released` must follow.
     release_asked: bool,
@@ -181,17 +210,19 @@ enum Stage {
 }
 
 impl Lifecycles {
-    /// The user data of the next lock.
-    pub(crate) fn next_user_data(&self) -> u64 {
-        self.lives.len() as u64
-    }
-
-    /// An acquisition was accepted.
-    pub(crate) fn started(&mut self, lock: LockId) {
+    /// Requests a lock, and follows it if the request is accepted.
+    fn acquire(&mut self, locks: &mut impl LockCalls, now: Instant, mut request: AcquireRequest) {
+        request.user_data = self.lives.len() as u64;
+        let key = request.keys.first().clone();
+        let Ok(lock) = locks.acquire(now, request) else {
+            return;
+        };
         assert!(!self.closing, "{lock:?} started while closing");
         assert!(self.lives.iter().all(|life| life.lock != lock), "{lock:?}");
         self.lives.push(Life {
             lock,
+            key,
+            grant: None,
             stage: Stage::Acquiring,
             release_asked: false,
         });
@@ -204,7 +235,30 @@ impl Lifecycles {
         self.lives.get(place).map(|life| life.lock)
     }
 
-    /// `release` was called. Only a lock that is held or lost can be released, and only once. `close` releases all locks.
+    /// The first key, the owner and the token of a lock of this run, if it was ever granted.
+    fn pick_grant(&mut self, choice: u8) -> Option<(Bytes, Detached)> {
+        let life = self.life(self.pick(choice)?);
+        Some((life.key.clone(), life.grant?))
+    }
+
+    /// `detach` was called. Only a lock that is held can be detached, and then it has no more events.
+    fn detach_asked(&mut self, lock: LockId, accepted: bool) {
+        let open = !self.closing;
+        let life = self.life(lock);
+        let is_held = matches!(life.stage, Stage::Held { .. }) && !life.release_asked;
+        assert_eq!(accepted, open && is_held, "{life:?}");
+        if let Some(grant) = life.grant.filter(|_| accepted) {
+            life.stage = Stage::Ended;
+            self.detached.push(grant.owner);
+        }
+    }
+
+    /// Whether the lock of this owner was left to another client.
+    pub(crate) fn is_detached(&self, owner: Owner) -> bool {
+        self.detached.contains(&owner)
+    }
+
+    /// `release` or `finish` was called. Only a lock that is held or lost can be released, and only once. `close` releases all locks.
     pub(crate) fn release_asked(&mut self, lock: LockId, accepted: bool) {
         let open = !self.closing;
         let life = self.life(lock);
@@ -233,6 +287,12 @@ impl Lifecycles {
         self.closing = true;
     }
 
+    /// The number of locks that are being acquired.
+    pub(crate) fn waiters(&self) -> usize {
+        let is_waiting = |life: &&Life| life.stage == Stage::Acquiring;
+        self.lives.iter().filter(is_waiting).count()
+    }
+
     /// Whether `Closed` was polled.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
@@ -247,6 +307,10 @@ impl Lifecycles {
                 let life = self.of(it.lock, it.user_data);
                 assert_eq!(life.stage, Stage::Acquiring, "{event:?}");
                 assert!(it.valid_until > now, "{event:?} at {now:?}");
+                life.grant = Some(Detached {
+                    owner: it.owner,
+                    token: it.token,
+                });
                 life.stage = Stage::Held {
                     until: it.valid_until,
                     told: now,
@@ -289,7 +353,10 @@ impl Lifecycles {
                 assert!(self.closing, "Closed unasked");
                 self.closed = true;
             }
-            Event::Inspected(_) | Event::Node(_) => {}
+            Event::Inspected(it) => {
+                assert!(self.inspections.remove(&it.user_data), "{event:?} unasked");
+            }
+            Event::Node(_) => {}
         }
     }
 
@@ -316,9 +383,10 @@ impl Lifecycles {
         }
     }
 
-    /// After `Closed`, every lock has had its last event.
+    /// After `Closed`, every lock and every inspection has had its last event.
     pub(crate) fn assert_ended(&self) {
         assert!(self.closed, "Closed never came");
+        assert!(self.inspections.is_empty(), "{:?}", self.inspections);
         for life in &self.lives {
             assert_eq!(life.stage, Stage::Ended, "{life:?}");
         }

@@ -1,4 +1,4 @@
-//! Any sequence of calls, replies, changes of nodes and timeouts, for [`Locks`].
+//! Any sequence of calls, replies, messages, changes of nodes and timeouts, for [`Locks`].
 
 use core::time::Duration;
 use std::collections::{HashMap, VecDeque};
@@ -10,11 +10,11 @@ use quorlock_core::commands::{
 };
 use quorlock_core::{
     CommandError, Config, Event, Fairness, Instant, LockId, NodeConfig, NodeId, NodeSet, Owner,
-    Problem, RestartCheck, ServerError,
+    Problem, RestartCheck, ServerError, StoredLock,
 };
 
 use crate::CLIENT_ID;
-use crate::locks::{Intent, Lifecycles, millis};
+use crate::locks::{Intent, Lifecycles, keys, millis};
 
 const NODES: usize = 3;
 const NEEDED: usize = 2;
@@ -26,7 +26,13 @@ const LATEST: Duration = Duration::from_secs(45);
 enum Step {
     /// A node answers its oldest open command.
     Answer(u8, Reply),
+    /// All nodes answer their open commands alike.
+    AnswerAll(Reply),
+    /// A node reports its time, which is wrong by some milliseconds.
+    Clock(u8, i16),
     Intent(Intent),
+    /// A node reports that a key is free.
+    Message(u8, u8),
     Node(u8, State),
     /// Waits until the next timeout.
     Sleep,
@@ -36,26 +42,27 @@ enum Step {
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
 enum Reply {
-    Absent,
+    Missing,
     Done,
-    Foreign(Option<u16>),
-    Late,
+    HeldByOther(Option<u16>),
+    DeadlinePassed,
     NoScript,
     OtherMaxTtl(u16),
-    Outbid(u64),
+    TokenTooLow(u64),
     Permanent,
     Quarantined(u16),
-    TooFarAhead,
+    TokenTooHigh,
     Transient,
-    Unguarded,
-    Unsent,
+    NotArmed,
+    NotSent,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
 enum State {
     Connecting,
     Down,
-    /// The node is connected and has this uptime, in seconds. From 128 on, it can grant a lock without a script.
+    /// The node is connected and has this uptime, in seconds. From 128 on, it can grant a lock without a script. If the
+    /// uptime is odd, it can send messages.
     Ready(u8),
     Stalled,
 }
@@ -134,7 +141,27 @@ impl Run {
     fn step(&mut self, step: Step) {
         match step {
             Step::Answer(node, reply) => self.answer(node, reply),
+            Step::AnswerAll(reply) => {
+                for choice in 0..=2 {
+                    for _ in 0..self.open[usize::from(choice)].len() {
+                        self.step(Step::Answer(choice, reply));
+                    }
+                }
+            }
+            Step::Clock(choice, error) => {
+                if let Some(node) = self.connected_node(choice) {
+                    self.set.handle_clock(self.now, node, self.clock(error));
+                }
+            }
             Step::Intent(intent) => intent.apply(&mut self.set, self.now, &mut self.lives),
+            Step::Message(choice, key) => {
+                if let Some(node) = self.connected_node(choice) {
+                    let key = keys(key).first().escape_ascii().to_string();
+                    let channel = format!("{key}:quorlock-free:{{{key}}}");
+                    self.set
+                        .handle_message(self.now, node, channel.as_bytes(), b"free");
+                }
+            }
             // after `Closed`, an adapter reports nothing more
             Step::Node(..) if self.lives.is_closed() => {}
             Step::Node(node, state) => self.change(node, state),
@@ -146,6 +173,20 @@ impl Run {
             Step::Wait(span) => self.now += millis(span),
         }
         self.settle();
+    }
+
+    fn connected_node(&self, choice: u8) -> Option<NodeId> {
+        Some(node(usize::from(choice) % NODES)).filter(|it| self.connected.contains(*it))
+    }
+
+    /// The time of a server whose clock is wrong by `error` milliseconds.
+    fn clock(&self, error: i16) -> ClockSample {
+        let true_us = 1_800_000_000_000_000 + self.now.as_nanos() / 1_000;
+        ClockSample {
+            asked: self.now,
+            heard: self.now,
+            server_us: true_us.saturating_add_signed(i64::from(error) * 1_000),
+        }
     }
 
     fn answer(&mut self, choice: u8, reply: Reply) {
@@ -219,6 +260,8 @@ impl Run {
                     |expires: &mut Instant| *expires = (at + ttl.as_duration()).max(*expires);
                 self.stored.entry((node, *owner)).and_modify(renew);
             }
+            // if an adoption is refused, the former owner keeps the key
+            (Instruction::HandOver { adopts: true, .. }, _) if !is_set && !is_gone => {}
             (Instruction::Extend { owner, .. }, Answer::Extend(Ok(_)))
             | (Instruction::HandOver { from: owner, .. }, Answer::HandOver(Ok(_)))
             | (Instruction::Release { owner, .. }, Answer::Release(Ok(_))) => {
@@ -247,11 +290,8 @@ impl Run {
                     uptime: Some(Duration::from_secs(uptime.into())),
                     can_kill: is_plain,
                     can_raise_scores: is_plain,
-                    clock: is_plain.then_some(ClockSample {
-                        asked: self.now,
-                        heard: self.now,
-                        server_us: 1_800_000_000_000_000 + self.now.as_nanos() / 1_000,
-                    }),
+                    clock: is_plain.then(|| self.clock(0)),
+                    pushes: uptime % 2 == 1,
                     ..ServerInfo::default()
                 };
                 (NodeState::Ready(facts), true)
@@ -342,7 +382,8 @@ impl Run {
 
     fn assert_given_back(&self, unconfirmed: NodeSet) {
         for (&(node, owner), &expires) in &self.stored {
-            let is_left = expires > self.now && !unconfirmed.contains(node);
+            let is_ours = owner != Owner::DONE && !self.lives.is_detached(owner);
+            let is_left = is_ours && expires > self.now && !unconfirmed.contains(node);
             assert!(!is_left, "{node} keeps the key of {owner}");
         }
     }
@@ -384,24 +425,25 @@ impl Reply {
         let answer = match (&command.instruction, self) {
             (_, Self::NoScript) => return refused(b"NOSCRIPT No matching script."),
             (_, Self::Permanent) => return refused(b"NOPERM no permissions"),
-            (_, Self::Unsent) => {
+            (_, Self::NotSent) => {
                 return Answer::none(operation, CommandError::NotSent(Problem::Overloaded));
             }
             (Instruction::Acquire(claim), _) => {
                 self.acquire(claim).map(|it| Answer::Acquire(Ok(it)))
             }
-            (Instruction::HandOver { to, .. }, _) => {
+            (Instruction::HandOver { to, adopts, .. }, _) => {
                 let (released, acquired) = match self {
-                    Self::Absent => (ReleaseReply::Missing, Some(AcquireReply::Granted)),
-                    Self::Foreign(_) => (ReleaseReply::HeldByOther, self.acquire(to)),
+                    Self::Missing if *adopts => (ReleaseReply::Missing, self.acquire(to)),
+                    Self::Missing => (ReleaseReply::Missing, Some(AcquireReply::Granted)),
+                    Self::HeldByOther(_) => (ReleaseReply::HeldByOther, self.acquire(to)),
                     _ => (ReleaseReply::Released, self.acquire(to)),
                 };
                 acquired.map(|acquired| Answer::HandOver(Ok((released, acquired))))
             }
-            (Instruction::Repair(claim), Self::Absent | Self::Done | Self::Foreign(_)) => {
+            (Instruction::Repair(claim), Self::Missing | Self::Done | Self::HeldByOther(_)) => {
                 self.acquire(claim).map(|it| Answer::Repair(Ok(it)))
             }
-            (Instruction::Arm, Self::Absent | Self::Foreign(_)) => {
+            (Instruction::Arm, Self::Missing | Self::HeldByOther(_)) => {
                 Some(Answer::Arm(Ok(ArmReply::Quarantined(millis(1_000)))))
             }
             (Instruction::Arm, Self::Done) => Some(Answer::Arm(Ok(ArmReply::Armed))),
@@ -411,29 +453,33 @@ impl Reply {
             (Instruction::Arm, Self::Quarantined(left)) => {
                 Some(Answer::Arm(Ok(ArmReply::Quarantined(millis(left)))))
             }
-            (Instruction::Extend { .. }, Self::Absent) => {
+            (Instruction::Extend { .. }, Self::Missing) => {
                 Some(Answer::Extend(Ok(ExtendReply::Missing)))
             }
             (Instruction::Extend { .. }, Self::Done) => {
                 Some(Answer::Extend(Ok(ExtendReply::Extended)))
             }
-            (Instruction::Extend { .. }, Self::Foreign(left)) => {
+            (Instruction::Extend { .. }, Self::HeldByOther(left)) => {
                 let left = left.map(millis);
                 Some(Answer::Extend(Ok(ExtendReply::HeldByOther(left))))
             }
-            (Instruction::Release { .. }, Self::Absent) => {
+            (Instruction::Inspect, Self::Missing | Self::Done) => {
+                let owner = matches!(self, Self::Done).then(|| "owner".into());
+                Some(Answer::Inspect(Ok(StoredLock { owner, left: None })))
+            }
+            (Instruction::Release { .. }, Self::Missing) => {
                 Some(Answer::Release(Ok(ReleaseReply::Missing)))
             }
             (Instruction::Release { .. }, Self::Done) => {
                 Some(Answer::Release(Ok(ReleaseReply::Released)))
             }
-            (Instruction::Release { .. }, Self::Foreign(_)) => {
+            (Instruction::Release { .. }, Self::HeldByOther(_)) => {
                 Some(Answer::Release(Ok(ReleaseReply::HeldByOther)))
             }
-            (Instruction::Set(_), Self::Absent | Self::Done | Self::Foreign(_)) => {
+            (Instruction::Set(_), Self::Missing | Self::Done | Self::HeldByOther(_)) => {
                 Some(Answer::Set(Ok(matches!(self, Self::Done))))
             }
-            (Instruction::Count(_), Self::Done | Self::Outbid(_)) => {
+            (Instruction::Count(_), Self::Done | Self::TokenTooLow(_)) => {
                 Some(Answer::Count(Ok(matches!(self, Self::Done))))
             }
             (Instruction::Clock, Self::Done) => Some(Answer::Clock(Ok(()))),
@@ -446,18 +492,19 @@ impl Reply {
 
     fn acquire(self, claim: &Claim) -> Option<AcquireReply> {
         Some(match self {
-            Self::Absent => AcquireReply::HeldByOther(None),
+            Self::Missing => AcquireReply::HeldByOther(None),
             Self::Done => AcquireReply::Granted,
             // in a queue, every other refusal is for a waiter that is ahead
-            Self::Foreign(Some(left)) if claim.queue.is_some() && left % 2 == 1 => {
+            Self::HeldByOther(Some(left)) if claim.queue.is_some() && left % 2 == 1 => {
                 AcquireReply::NotNext(millis(left))
             }
-            Self::Foreign(left) => AcquireReply::HeldByOther(left.map(millis)),
-            Self::Late => AcquireReply::DeadlinePassed,
-            Self::Outbid(counter) => AcquireReply::TokenTooLow(counter),
-            Self::TooFarAhead => AcquireReply::TokenTooHigh,
-            Self::OtherMaxTtl(_) | Self::Quarantined(_) | Self::Unguarded => AcquireReply::NotArmed,
-            Self::NoScript | Self::Permanent | Self::Transient | Self::Unsent => return None,
+            Self::HeldByOther(left) => AcquireReply::HeldByOther(left.map(millis)),
+            Self::DeadlinePassed => AcquireReply::DeadlinePassed,
+            Self::TokenTooLow(_) | Self::TokenTooHigh if claim.token.is_none() => return None,
+            Self::TokenTooLow(counter) => AcquireReply::TokenTooLow(counter),
+            Self::TokenTooHigh => AcquireReply::TokenTooHigh,
+            Self::OtherMaxTtl(_) | Self::Quarantined(_) | Self::NotArmed => AcquireReply::NotArmed,
+            Self::NoScript | Self::Permanent | Self::Transient | Self::NotSent => return None,
         })
     }
 }

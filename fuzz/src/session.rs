@@ -1,5 +1,6 @@
 //! Any bytes of a server for one connection, alone and under a client with locks.
 
+use core::array;
 use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -7,16 +8,17 @@ use std::collections::VecDeque;
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
 use quorlock_core::event::NodeChange;
-use quorlock_core::server::script;
+use quorlock_core::server::{HashSlot, script};
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    Config, Conn, CoreClient, Event, Instant, NodeConfig, NodeId, Output, Problem, RestartCheck,
+    ClusterConfig, Config, Conn, CoreClient, Endpoint, Event, Fairness, Instant, MAX_NODES,
+    NodeConfig, Output, Problem, Replication, RestartCheck,
 };
-use quorlock_embedded::{ConnectionId, Incarnation, Node, ServerConfig, ServerTime};
+use quorlock_embedded::{ClusterView, ConnectionId, Incarnation, Node, ServerConfig, ServerTime};
 use quorlock_resp::DecodeLimits;
 
 use crate::CLIENT_ID;
-use crate::locks::{Intent, Lifecycles, millis};
+use crate::locks::{Intent, Lifecycles, keys, millis};
 use crate::tree::Tree;
 
 #[derive(Arbitrary, Debug)]
@@ -172,6 +174,14 @@ impl Run {
 
 const NODES: usize = 3;
 
+/// The settings of a run.
+#[derive(Arbitrary, Debug, Default)]
+struct Setup {
+    is_cluster: bool,
+    is_fair: bool,
+    has_replicas: bool,
+}
+
 #[derive(Arbitrary, Debug)]
 enum ClientStep<'a> {
     /// Any bytes of a node, in pieces of the given length.
@@ -185,17 +195,46 @@ enum ClientStep<'a> {
     Reply(u8, Tree),
     /// A correct server reads at most this many bytes and answers.
     Serve(u8, u8),
+    /// All requested connections are open, and their servers answer everything.
+    ServeAll,
     /// Waits until the next timeout.
     Sleep,
+    /// One server of a cluster changes its view. The other servers may disagree.
+    View(u8, ViewChange),
     /// Waits for some milliseconds.
     Wait(u16),
+}
+
+#[derive(Arbitrary, Clone, Copy, Debug)]
+enum ViewChange {
+    Assign { key: u8, to: u8 },
+    Down(bool),
+    Failover { from: u8, to: u8 },
+    Import { key: u8 },
+    Migrate { key: u8, to: u8 },
+}
+
+impl ViewChange {
+    fn apply(self, view: &mut ClusterView) {
+        let slot = |key| HashSlot::of(keys(key).first());
+        match self {
+            Self::Assign { key, to } => {
+                let number = slot(key).number();
+                view.assign(number..=number, &endpoint(to));
+            }
+            Self::Down(is_down) => view.set_down(is_down),
+            Self::Failover { from, to } => view.replace(&endpoint(from), &endpoint(to)),
+            Self::Import { key } => view.expect(slot(key)),
+            Self::Migrate { key, to } => view.send(slot(key), endpoint(to)),
+        }
+    }
 }
 
 /// The largest number of bytes that may wait for a node that does not read: the handshake with its scripts, and the commands
 /// within the limits below.
 const UNWRITTEN: usize = 64 * 1024;
 
-/// Runs the steps with a client of three nodes. Checks that
+/// Runs the steps with a client of three servers, which are independent or form a cluster. Checks that
 /// - events come in the order that their documentation promises;
 /// - the next timeout is in the future when there is nothing more to do;
 /// - connections are requested and closed in turn;
@@ -203,7 +242,7 @@ const UNWRITTEN: usize = 64 * 1024;
 /// - the number of waiting bytes is limited;
 /// - after `close` every lock ends, every connection is closed, and there is no further timeout.
 pub(crate) fn run_client(source: &mut Unstructured<'_>) {
-    let mut run = ClientRun::new();
+    let mut run = ClientRun::new(&source.arbitrary().unwrap_or_default());
     run.settle();
     while !source.is_empty()
         && let Ok(step) = ClientStep::arbitrary(source)
@@ -218,12 +257,17 @@ struct ClientRun {
     client: CoreClient,
     now: Instant,
     lives: Lifecycles,
-    links: [Link; NODES],
+    /// Correct servers.
+    servers: [Node; NODES],
+    /// Forged replies may name more nodes than there are servers. Only the first links ever get a connection.
+    links: [Link; MAX_NODES],
 }
 
-/// A node: its connection in the adapter, and a correct server.
+/// The connection of a node in the adapter.
+#[derive(Default)]
 struct Link {
-    server: Node,
+    /// The index of its server.
+    server: usize,
     /// The connection that the client has requested, and its name.
     wanted: Option<Conn>,
     /// The server's end of an open connection.
@@ -237,32 +281,43 @@ struct Link {
 }
 
 impl ClientRun {
-    fn new() -> Self {
+    fn new(setup: &Setup) -> Self {
         let mut config = Config::new(["a", "b", "c"].map(NodeConfig::new), CLIENT_ID, 7);
+        if setup.is_cluster {
+            config.nodes.clear();
+            config.cluster = Some(ClusterConfig::new([0, 1].map(endpoint)));
+        }
+        if setup.is_fair {
+            config.fairness = Fairness::QUEUE;
+        }
+        config.replication = setup.has_replicas.then(|| Replication::new(1));
         config.restart_check = RestartCheck::Off;
         config.limits.locks = 8;
         config.limits.in_flight = 16;
         config.limits.decoder.frame = 4_096;
         let now = Instant::ORIGIN + Duration::from_secs(1);
-        let link = |seed| Link {
-            server: Node::new(
-                ServerConfig {
-                    run_id: Incarnation::from_seed(seed),
-                    ..ServerConfig::default()
-                },
-                server_time(now),
-            ),
-            wanted: None,
-            connection: None,
-            requests: BytesMut::new(),
-            room: 0,
-            forged: false,
+        let server = |number: u8| {
+            let config = ServerConfig {
+                run_id: Incarnation::from_seed(number.into()),
+                // the last server has lost its replica
+                replicas: u8::from(number < 2),
+                ..ServerConfig::default()
+            };
+            let mut server = Node::new(config, server_time(now));
+            if setup.is_cluster {
+                let mut view = ClusterView::new(endpoint(number));
+                view.assign(0..=8_191, &endpoint(1));
+                view.assign(8_192..=16_383, &endpoint(2));
+                server.set_cluster(view);
+            }
+            server
         };
         Self {
             client: CoreClient::new(config, now).expect("a good configuration"),
             now,
             lives: Lifecycles::default(),
-            links: [link(1), link(2), link(3)],
+            servers: [0, 1, 2].map(server),
+            links: array::from_fn(|_| Link::default()),
         }
     }
 
@@ -284,9 +339,22 @@ impl ClientRun {
                 self.receive(choice, &reply);
             }
             ClientStep::Serve(choice, length) => self.serve(choice, usize::from(length) * 16),
+            ClientStep::ServeAll => {
+                for choice in 0..=2 {
+                    self.connect(choice);
+                    self.serve(choice, UNWRITTEN);
+                }
+            }
             ClientStep::Sleep => {
                 if let Some(at) = self.client.poll_timeout() {
                     self.now = self.now.max(at);
+                }
+            }
+            ClientStep::View(choice, change) => {
+                let server = &mut self.servers[place(choice)];
+                if let Some(mut view) = server.cluster().cloned() {
+                    change.apply(&mut view);
+                    server.set_cluster(view);
                 }
             }
             ClientStep::Wait(span) => self.now += millis(span),
@@ -294,20 +362,22 @@ impl ClientRun {
     }
 
     fn connect(&mut self, choice: u8) {
-        let link = self.link(choice);
+        let link = &mut self.links[place(choice)];
         if let Some(conn) = link.wanted
             && link.connection.is_none()
         {
-            link.connection = link.server.connect().ok();
+            let endpoint = self.client.endpoint(conn.node());
+            link.server = endpoint.map_or(place(choice), |it| usize::from(it.port) % NODES);
+            link.connection = self.servers[link.server].connect().ok();
             link.forged = false;
             self.client.handle_connected(self.now, conn);
         }
     }
 
     fn cut(&mut self, choice: u8) {
-        let link = self.link(choice);
+        let link = &mut self.links[place(choice)];
         if let Some(conn) = link.wanted.take() {
-            link.drop_transport();
+            link.drop_transport(&mut self.servers);
             self.client.handle_disconnected(self.now, conn, "cut");
         }
     }
@@ -331,20 +401,27 @@ impl ClientRun {
         link.room = length;
         self.client.handle_writable(conn);
         self.drain();
-        let link = self.link(choice);
+        let link = &mut self.links[place(choice)];
         let mut replies = BytesMut::new();
-        let _progress = link
-            .server
-            .handle_input(now, connection, &mut link.requests, &mut replies);
+        let _progress = self.servers[link.server].handle_input(
+            now,
+            connection,
+            &mut link.requests,
+            &mut replies,
+        );
         self.receive(choice, &replies);
     }
 
     /// Polls until there is nothing more to do, including timeouts that are due.
     fn settle(&mut self) {
         self.drain();
-        if self.client.poll_timeout().is_some_and(|at| at <= self.now) {
-            self.client.handle_timeout(self.now);
-            self.drain();
+        // `poll` starts the rounds that have waited for busy nodes. If such a round is lost at once, the timer of the next waiter
+        // is due. So each waiter may need a timeout of its own.
+        for _ in 0..self.lives.waiters().max(1) {
+            if self.client.poll_timeout().is_some_and(|at| at <= self.now) {
+                self.client.handle_timeout(self.now);
+                self.drain();
+            }
         }
         let next = self.client.poll_timeout();
         assert!(
@@ -366,7 +443,7 @@ impl ClientRun {
                 Output::Disconnect(conn) => {
                     let link = &mut self.links[conn.node().index()];
                     assert_eq!(link.wanted.take(), Some(conn), "not connected");
-                    link.drop_transport();
+                    link.drop_transport(&mut self.servers);
                 }
                 Output::Event(event) => {
                     self.assert_in_step(&event);
@@ -428,26 +505,27 @@ impl ClientRun {
     }
 
     fn link(&mut self, choice: u8) -> &mut Link {
-        &mut self.links[node(choice).index()]
+        &mut self.links[place(choice)]
     }
 }
 
 impl Link {
-    fn drop_transport(&mut self) {
+    fn drop_transport(&mut self, servers: &mut [Node]) {
         if let Some(connection) = self.connection.take() {
-            self.server.disconnect(connection);
+            servers[self.server].disconnect(connection);
         }
         self.requests.clear();
         self.room = 0;
     }
 }
 
-fn node(choice: u8) -> NodeId {
-    node_at(usize::from(choice) % NODES)
+fn place(choice: u8) -> usize {
+    usize::from(choice) % NODES
 }
 
-fn node_at(place: usize) -> NodeId {
-    NodeId::new(place).expect("below 64")
+/// The address of a server in the cluster. The port modulo [`NODES`] is the index of the server.
+fn endpoint(choice: u8) -> Endpoint {
+    Endpoint::new("10.0.0.1", 6_000 + place(choice) as u16)
 }
 
 fn server_time(now: Instant) -> ServerTime {
