@@ -296,9 +296,12 @@ fn ctrl_c_comes_once_after_a_job_was_suspended() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let shell = Shell::start(Marks::new());
-    let script = "trap 'echo INT >> got' INT; mkfifo go; exec 3<> go; touch got; : > ready
-        while [ -e ready ]; do read line <&3; done";
+    let script = "trap 'echo INT >> got' INT; mkfifo go; exec 3<> go; touch got; echo $$ > pid
+        : > ready; while [ -e ready ]; do read line <&3; done";
     let quorlock = shell.run(&fleet[0], &["--ttl", "20s"], script);
+    // if a signal arrives just before `read` blocks, the shell does not run its trap until `read` returns
+    let command = shell.marks().pid("pid");
+    wait_until("the read", || (state(command) == 'S').then_some(()));
     shell.press("\x1a");
     wait_until("the job to stop", || (state(quorlock) == 'T').then_some(()));
     shell.press("fg\n");
