@@ -282,11 +282,11 @@ struct Link {
 
 impl ClientRun {
     fn new(setup: &Setup) -> Self {
-        let mut config = Config::new(["a", "b", "c"].map(NodeConfig::new), CLIENT_ID, 7);
-        if setup.is_cluster {
-            config.nodes.clear();
-            config.cluster = Some(ClusterConfig::new([0, 1].map(endpoint)));
-        }
+        let mut config = if setup.is_cluster {
+            Config::of_cluster(ClusterConfig::new([0, 1].map(endpoint)), CLIENT_ID, 7)
+        } else {
+            Config::new(["a", "b", "c"].map(NodeConfig::new), CLIENT_ID, 7)
+        };
         if setup.is_fair {
             config.fairness = Fairness::QUEUE;
         }
