@@ -124,14 +124,15 @@ impl AcquireError {
     /// Whether you should give up: another try would fail in the same way, or it could run a job twice.
     #[must_use]
     pub const fn is_final(&self) -> bool {
-        matches!(
-            self,
+        match self {
             Self::BadKeys(_)
-                | Self::BadRequest { .. }
-                | Self::Closed
-                | Self::MayBeDone { .. }
-                | Self::Rejected { .. }
-        )
+            | Self::BadRequest { .. }
+            | Self::Closed
+            | Self::MayBeDone { .. }
+            | Self::Rejected { .. } => true,
+            Self::Contended { refusal, .. } => refusal.had_ticket,
+            Self::Deadline { .. } | Self::Expired { .. } | Self::Unreachable { .. } => false,
+        }
     }
 
     /// The request and the answers of the nodes, if they were asked.

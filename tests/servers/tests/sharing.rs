@@ -551,3 +551,14 @@ fn a_semaphore_outlives_the_runtime_of_its_first_permit() {
     let refused = block_on(gpus.acquire()).unwrap_err();
     assert!(matches!(refused, AcquireError::Closed), "{refused}");
 }
+
+#[test]
+fn a_job_with_a_used_ticket_fails_at_once() {
+    let (fleet, ticket) = ticket_without_first_node();
+    let worker = client(&fleet);
+    let _adopted = block_on(worker.adopt(&ticket)).unwrap();
+    let job = Job::new(worker.lock("job").ticket(&ticket));
+    let patience = Duration::from_secs(5);
+    let refused = block_on(job.acquire_within(patience)).unwrap_err();
+    assert!(refused.refusal().unwrap().waited < patience, "{refused}");
+}
