@@ -262,7 +262,7 @@ impl Job {
                 }
                 Err(error) => error,
             };
-            if let Some(again) = self.marked_for(&mut doubt).await {
+            if let Some(again) = self.marked_for(&mut doubt, began).await? {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let waited = self.now().duration_since(began);
@@ -293,7 +293,7 @@ impl Job {
                 if let Some(tried) = self.within(step, &mut waiting).await {
                     break tried;
                 }
-                if let Some(again) = self.marked_for(&mut doubt).await {
+                if let Some(again) = self.marked_for(&mut doubt, began).await? {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
@@ -419,23 +419,38 @@ impl Job {
     }
 
     /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt`.
-    async fn marked_for(&self, doubt: &mut Option<Doubt>) -> Option<Duration> {
+    ///
+    /// # Errors
+    /// Too many nodes refuse permanently to show the mark. The error counts its time from `began`.
+    async fn marked_for(
+        &self,
+        doubt: &mut Option<Doubt>,
+        began: Instant,
+    ) -> Result<Option<Duration>, AcquireError> {
         let (client, asked) = (self.request.client(), self.now());
         let Some(status) = self.status().await else {
-            let nodes = client.nodes().into_iter();
-            doubt.as_mut()?.outage = nodes
-                .filter_map(|it| Some((it.name, it.problem?)))
-                .collect();
-            return None;
+            if let Some(doubt) = doubt {
+                let nodes = client.nodes().into_iter();
+                doubt.outage = nodes
+                    .filter_map(|it| Some((it.name, it.problem?)))
+                    .collect();
+            }
+            return Ok(None);
         };
         // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
         let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();
         if let Some(left) = marks.iter().nth_back(blocking - 1) {
-            return Some(*left);
+            return Ok(Some(*left));
         }
         let silent: Box<[_]> = status.nodes.iter().filter_map(unread).collect();
+        let refusing = silent.iter().filter(|(_, problem)| problem.is_permanent());
+        if refusing.count() >= blocking && !self.done_for.is_zero() {
+            let mut refusal = self.request.refusal(self.now().duration_since(began))?;
+            refusal.problems = silent;
+            return Err(AcquireError::Rejected { refusal });
+        }
         // once the marks have expired, no answer can show whether there were enough of them
         if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
             if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
@@ -448,7 +463,7 @@ impl Job {
         if let Some(doubt) = doubt.as_mut().filter(|_| silent.len() >= blocking) {
             doubt.outage = silent;
         }
-        None
+        Ok(None)
     }
 }
 

@@ -562,3 +562,21 @@ fn a_job_with_a_used_ticket_fails_at_once() {
     let refused = block_on(job.acquire_within(patience)).unwrap_err();
     assert!(refused.refusal().unwrap().waited < patience, "{refused}");
 }
+
+/// To an acquire, the mark looks like a job that is still running.
+#[test]
+fn a_host_that_may_not_read_the_mark_of_a_job_does_not_wait_for_it() {
+    let fleet = Fleet::start(3);
+    let job = || client(&fleet).job("job").every(Duration::from_hours(1));
+    let forbid = |server| Connection::to(server).order(&["ACL", "SETUSER", "default", "-eval"]);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    forbid(&fleet[0]);
+    let refused = block_on(job().acquire_within(Duration::from_millis(300))).unwrap_err();
+    assert!(!refused.is_final(), "two nodes are enough: {refused}");
+    block_on(holder.finish(Duration::from_hours(1)));
+    forbid(&fleet[1]);
+    let refused = block_on(job().acquire_within(Duration::from_secs(5))).unwrap_err();
+    assert!(refused.is_final(), "{refused}");
+    assert!(refused.to_string().contains("NOPERM"), "{refused}");
+}
