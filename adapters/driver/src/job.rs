@@ -179,7 +179,7 @@ impl Job {
     }
 
     /// Lets [`acquire_within`](Self::acquire_within) wait beyond its `patience` while another host runs the job. Each time that
-    /// `patience` runs out, it starts afresh, until `span` has passed.
+    /// `patience` runs out, it starts afresh, until `span` has passed. That also works with a `patience` of zero.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -270,7 +270,8 @@ impl Job {
                 // the host also goes on after a short outage
                 let is_contended = matches!(refused, AcquireError::Contended { .. });
                 if is_contended || was_contended {
-                    limit = waited.saturating_add(patience);
+                    let least = step.min(self.while_running.saturating_sub(waited));
+                    limit = waited.saturating_add(patience.max(least));
                 }
                 was_contended = is_contended;
             }

@@ -580,3 +580,13 @@ fn a_host_that_may_not_read_the_mark_of_a_job_does_not_wait_for_it() {
     assert!(refused.is_final(), "{refused}");
     assert!(refused.to_string().contains("NOPERM"), "{refused}");
 }
+
+#[test]
+fn a_host_without_patience_can_wait_while_the_job_runs() {
+    let fleet = Fleet::start(1);
+    let _holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let span = Duration::from_millis(700);
+    let job = client(&fleet).job("job").wait_while_running(span);
+    let refused = block_on(job.acquire_within(Duration::ZERO)).unwrap_err();
+    assert!(refused.refusal().unwrap().waited >= span, "{refused}");
+}
