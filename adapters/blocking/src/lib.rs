@@ -355,7 +355,7 @@ impl BlockingSemaphore {
         self.acquire_within(Duration::MAX)
     }
 
-    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once.
+    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once.
     ///
     /// # Errors
     /// See [`AcquireError`].

@@ -1,5 +1,6 @@
 //! A lock that several callers can hold at the same time.
 
+use core::cmp::max_by_key;
 use core::future::pending;
 use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +9,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Either, FutureExt, select, select_all};
-use quorlock_driver::{AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Request};
+use quorlock_driver::{
+    AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Problem, Request,
+};
 
 use crate::callers::CallerQueue;
 use crate::request::{acquire_in_time, closed};
@@ -130,13 +133,12 @@ impl Semaphore {
         self.acquire_within(Duration::MAX).await
     }
 
-    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit once. Each try takes a round trip, so a
-    /// short `patience` may end before all permits were tried.
+    /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
+    /// trip, so a short `patience` may end before all permits were tried.
     ///
     /// # Errors
-    /// The error of a permit that another caller holds, or else of the permit that was refused last. With `Duration::ZERO`, it is
-    /// always the latter. A permit that is refused permanently only counts if all are. [`AcquireError::Deadline`] does not hide
-    /// an outage that another permit has met.
+    /// The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is refused
+    /// permanently only counts if all are. [`AcquireError::Deadline`] does not hide an outage that another permit has met.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -298,15 +300,32 @@ async fn sleep_on(permit: &Request, span: Duration) -> bool {
 async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
     let mut tries = Tries::new(permits);
     let mut last = AcquireError::from(KeysError::None);
+    // if waiting helps for one permit, the error must not say the opposite
+    let rank = |it: &AcquireError| (!it.is_final(), matches!(it, AcquireError::Contended { .. }));
     while !tries.are_done() {
         match tries.next(permits, TRY).await {
             Some((_, Ok(guard))) => return Ok(guard),
-            // if waiting helps for one permit, the error must not say the opposite
-            Some((_, Err(error))) if last.is_final() || !error.is_final() => last = error,
-            Some((_, Err(_))) | None => {}
+            Some(((_, permit), Err(error))) => {
+                if lacks_replicas(&error) {
+                    // each other permit on these nodes would wait for the same replicas
+                    let nodes = nodes_of(permit);
+                    tries.waiting.retain(|(_, it)| nodes_of(it) != nodes);
+                }
+                last = max_by_key(last, error, rank);
+            }
+            None => {}
         }
     }
     Err(last)
+}
+
+/// Whether nodes lack replicas, and the other nodes are too few for a quorum.
+fn lacks_replicas(error: &AcquireError) -> bool {
+    error.refusal().is_some_and(|refusal| {
+        let problems = refusal.problems.iter();
+        let lacking = problems.filter(|(_, it)| matches!(it, Problem::TooFewReplicas { .. }));
+        lacking.count() + refusal.needed > refusal.nodes
+    })
 }
 
 /// A permit, with its place in the order of one caller.

@@ -14,7 +14,9 @@ use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Ticket};
+use quorlock_driver::{
+    AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Replication, Ticket,
+};
 use quorlock_groups::Semaphore;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
@@ -589,4 +591,32 @@ fn a_host_without_patience_can_wait_while_the_job_runs() {
     let job = client(&fleet).job("job").wait_while_running(span);
     let refused = block_on(job.acquire_within(Duration::ZERO)).unwrap_err();
     assert!(refused.refusal().unwrap().waited >= span, "{refused}");
+}
+
+#[test]
+fn a_single_try_waits_for_missing_replicas_only_once() {
+    let fleet = Fleet::start(1);
+    let builder = deployed(quorlock_tokio::builder()).replicas(Replication::new(1));
+    let client = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    let gpus = Semaphore::new(&client, "gpu", 20);
+    let refused = block_on(gpus.acquire_within(Duration::ZERO)).unwrap_err();
+    assert!(refused.to_string().contains("replica"), "{refused}");
+    let waits = calls(&fleet[0], "wait");
+    assert!(waits < 5, "{waits}");
+}
+
+/// Each try begins with the next permit.
+#[test]
+fn a_single_try_reports_a_held_permit_rather_than_a_shard_that_is_down() {
+    let fleet = Fleet::start(1);
+    let (up, down) = (client(&fleet), client(&Fleet::start(1)));
+    let _permit = block_on(client(&fleet).lock("gpu#0").acquire()).unwrap();
+    let gpus = Semaphore::over([up.lock("gpu#0"), down.lock("gpu#1")]);
+    for _ in 0..2 {
+        let refused = block_on(gpus.acquire_within(Duration::ZERO)).unwrap_err();
+        assert!(
+            matches!(refused, AcquireError::Contended { .. }),
+            "{refused}"
+        );
+    }
 }
