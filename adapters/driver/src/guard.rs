@@ -103,8 +103,8 @@ impl Guard {
         self.state.end_and_wake(LostCause::Released)
     }
 
-    /// Replaces the time of the last request by that of all requests, for a caller that has made several.
-    pub(crate) fn after(mut self, waited: Duration) -> Self {
+    /// Sets [`Grant::waited`]. Code that makes several requests for one guard uses this to report the time of all of them.
+    pub fn with_waited(mut self, waited: Duration) -> Self {
         self.waited_ns = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
         self
     }

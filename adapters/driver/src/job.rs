@@ -256,7 +256,8 @@ impl Job {
             let mut refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
-                        return Ok(JobTurn::Mine(guard.after(self.now().duration_since(began))));
+                        let waited = self.now().duration_since(began);
+                        return Ok(JobTurn::Mine(guard.with_waited(waited)));
                     };
                     return Err(self.in_doubt(keys, doubt, began));
                 }

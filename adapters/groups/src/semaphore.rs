@@ -144,17 +144,28 @@ impl Semaphore {
         let began = client.now();
         let waited = || client.now().duration_since(began);
         let left = || patience.saturating_sub(waited());
-        let with_whole_time = |mut error: AcquireError| {
-            if let Some(refusal) = error.refusal_mut() {
-                refusal.waited = waited();
+        match self.find_permit(patience, left).await {
+            Ok(permit) => Ok(permit.with_waited(waited())),
+            Err(mut error) => {
+                if let Some(refusal) = error.refusal_mut() {
+                    refusal.waited = waited();
+                }
+                Err(error)
             }
-            error
-        };
+        }
+    }
+
+    /// Waits for one of the permits; there is at least one. `left` returns the rest of `patience`.
+    async fn find_permit(
+        &self,
+        patience: Duration,
+        left: impl Fn() -> Duration + Copy,
+    ) -> Result<Guard, AcquireError> {
         let first = self.origin.fetch_add(1, Ordering::Relaxed) % self.permits.len();
         let (behind, ahead) = self.permits.split_at(first);
         let permits: Vec<&Request> = ahead.iter().chain(behind).collect();
         if patience.is_zero() {
-            return first_free(&permits).await.map_err(with_whole_time);
+            return first_free(&permits).await;
         }
         let place = self.queue.join();
         // The search would take a second permit for a moment, even if the first one is free. So try that one first, if there is
@@ -200,7 +211,7 @@ impl Semaphore {
                         Err(error) if still.is_empty() => {
                             let has_no_reason = matches!(error, AcquireError::Deadline { .. });
                             let reason = contended.or(outage.filter(|_| has_no_reason));
-                            return Err(with_whole_time(reason.unwrap_or(error)));
+                            return Err(reason.unwrap_or(error));
                         }
                         Err(error @ AcquireError::Unreachable { .. }) => outage = Some(error),
                         Err(error @ AcquireError::Contended { .. }) => contended = Some(error),

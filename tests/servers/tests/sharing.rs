@@ -620,3 +620,20 @@ fn a_single_try_reports_a_held_permit_rather_than_a_shard_that_is_down() {
         );
     }
 }
+
+/// One of the two callers begins with the permit that stays held.
+#[test]
+fn a_permit_has_the_whole_time_of_waiting() {
+    let fleet = Fleet::start(1);
+    let mut server = Connection::to(&fleet[0]);
+    server.order(&["SET", "gpu#0", "another owner"]);
+    let gpus = Semaphore::new(&client(&fleet), "gpu", 2);
+    for _ in 0..2 {
+        server.order(&["SET", "gpu#1", "another owner", "PX", "1000"]);
+        let began = Instant::now();
+        let permit = block_on(gpus.acquire()).unwrap();
+        let missing = began.elapsed().saturating_sub(permit.grant().waited);
+        assert!(missing < Duration::from_millis(400), "{missing:?}");
+        block_on(permit.release());
+    }
+}
