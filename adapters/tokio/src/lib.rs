@@ -28,7 +28,7 @@ pub fn builder() -> Builder {
 pub struct TokioRuntime {
     handle: Handle,
     /// Its own thread, which ends when the last clone of the sender is dropped.
-    thread: Option<(thread::ThreadId, Arc<oneshot::Sender<()>>)>,
+    thread: Option<Arc<oneshot::Sender<()>>>,
 }
 
 impl TokioRuntime {
@@ -41,7 +41,7 @@ impl TokioRuntime {
         let (start, started) = mpsc::channel::<runtime::Runtime>();
         // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
         let thread = thread::Builder::new().name("quorlock".to_owned());
-        let thread = thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
+        thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
         // By default, a busy runtime polls its sockets only after 61 tasks, and says until then that they are empty.
         // An interval of 1 would cost an idle client one more system call for each reply.
         let new = runtime::Builder::new_current_thread;
@@ -49,7 +49,7 @@ impl TokioRuntime {
         let built = catch_unwind(|| new().event_interval(2).enable_all().build());
         let runtime = built.map_err(|_| io::Error::other("no file descriptor is left"))??;
         let handle = runtime.handle().clone();
-        let thread = Some((thread.thread().id(), Arc::new(sender)));
+        let thread = Some(Arc::new(sender));
         start.send(runtime).map_err(io::Error::other)?;
         Ok(Self { handle, thread })
     }
@@ -131,7 +131,7 @@ impl Future for TokioTimer {
             let looking = self.looking.get_or_insert_with(|| Box::pin(yield_now()));
             if looking.as_mut().poll(cx).is_pending() {
                 // tokio wakes the caller only after its task has yielded, and a task that blocks never yields
-                if matches!(self.runtime.thread, Some((id, _)) if id != thread::current().id()) {
+                if Handle::try_current().is_ok_and(|it| it.id() != self.runtime.handle.id()) {
                     cx.waker().wake_by_ref();
                 }
                 return Poll::Pending;

@@ -10,11 +10,13 @@
 use core::cell::Cell;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
 use quorlock_blocking::{
-    AcquireError, BlockingClient, BlockingGuard, JobRun, LostCause, RunError, builder,
+    AcquireError, BlockingClient, BlockingGuard, Builder, JobRun, LostCause, RunError,
+    TokioRuntime, builder,
 };
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
@@ -182,7 +184,14 @@ fn two_of_four_threads_have_a_permit() {
 #[test]
 fn timers_fire_while_a_tokio_task_blocks() {
     let fleet = Fleet::start(1);
-    let client = client(&fleet);
+    block_a_task(&client(&fleet));
+    let other = tokio::runtime::Runtime::new().unwrap();
+    let runtime = TokioRuntime::with_handle(other.handle().clone());
+    let builder = deployed(Builder::new(move || Ok(Arc::new(runtime))));
+    block_a_task(&builder.nodes(fleet.urls()).unwrap().build().unwrap().into());
+}
+
+fn block_a_task(client: &BlockingClient) {
     let guard = client.lock("invoice").acquire().unwrap();
     let work = || {
         let began = Instant::now();
