@@ -400,11 +400,7 @@ fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
 fn release(run: &mut Run<'_, '_>) -> CommandResult {
     let (locks, mut codes) = (run.keys, Vec::new());
     for (place, lock) in locks.iter().enumerate() {
-        // `MGET` takes a key of another type for a missing one
-        let holder = match run.get(lock) {
-            Err(failure) if failure == Failure::WRONG_TYPE => None,
-            holder => holder?,
-        };
+        let holder = mget(run, lock)?;
         codes.push(compare(holder.as_ref(), run.text(place + 1)?));
     }
     let released = |place: &usize| codes.get(*place) == Some(&1);
@@ -421,6 +417,14 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
     Ok(Response::Array(
         codes.into_iter().map(Response::Integer).collect(),
     ))
+}
+
+/// Reads a key as `MGET` does, which treats a key of another type as missing.
+fn mget(run: &mut Run<'_, '_>, key: &Bytes) -> Result<Option<Bytes>, Failure> {
+    match run.get(key) {
+        Err(failure) if failure == Failure::WRONG_TYPE => Ok(None),
+        value => value,
+    }
 }
 
 /// The captures of the pattern in `arm.lua`: `^(%u):(%w+):(%d+):?(%d*)$`.
@@ -586,7 +590,7 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
 
 fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let (lock, queue, us) = (run.key(1)?, run.key(2)?, run.us());
-    let holder = run.get(lock)?;
+    let holder = mget(run, lock)?;
     let released = compare(holder.as_ref(), run.text(1)?);
     let waiter = run.text(2)?;
     let text = run.get(queue)?.unwrap_or_default();

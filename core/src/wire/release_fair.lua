@@ -6,7 +6,8 @@
 -- There is no message if that is the waiter that joins, because its acquire follows this command.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]
-local holder = redis.call('GET', KEYS[1])
+-- MGET treats a key of another type as missing.
+local holder = redis.call('MGET', KEYS[1])[1]
 local released = 0
 if holder then
   released = holder == ARGV[1] and 1 or -1

@@ -183,9 +183,15 @@ impl TimedAnswer {
     /// The reply does not fit the command.
     pub fn read(operation: Operation, reply: Value<'_>) -> Result<Self, UnexpectedReply> {
         let reply = if let Value::Error(line) | Value::BulkError(line) = reply {
-            let error = CommandError::Refused(ServerError::new(line));
+            let error = ServerError::new(line);
+            // a renewal reads only the keys of its lock, so other data has replaced one of them
+            let answer = if operation == Operation::Extend && error.is_wrong_type() {
+                Answer::Extend(Ok(ExtendReply::Missing))
+            } else {
+                Answer::none(operation, CommandError::Refused(error))
+            };
             Some(Self {
-                answer: Answer::none(operation, error),
+                answer,
                 server_us: None,
             })
         } else {

@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "2a03dfc0d342452aa1c791aebb27920df9ddb6df",
+    sha: "d9824e9902a2a115700fe0bba2c39e5c604dd8e9",
     text: include_str!("release_fair.lua"),
 };
 

@@ -115,6 +115,11 @@ impl ServerError {
         self.message.starts_with("CLUSTERDOWN")
     }
 
+    /// Whether a key has another type than the command needs.
+    pub(crate) fn is_wrong_type(&self) -> bool {
+        self.message.starts_with("WRONGTYPE")
+    }
+
     /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a
     /// proxy that has passed the command on.
     pub(crate) fn precedes_execution(&self) -> bool {

@@ -76,3 +76,30 @@ fn a_release_without_answers_is_unverified_until_the_lease_ends() {
         }
     }
 }
+
+/// With the long lease, the release notices it. With the short one, a renewal does.
+#[test]
+fn a_key_that_became_a_list_is_gone() {
+    let _turn = turn::take();
+    for (options, ends) in [
+        (&["--ttl", "60s"][..], true),
+        (&["--ttl", "60s", "--fair"], true),
+        (&["--ttl", "60s", "--every", "1h"], true),
+        (&["--ttl", "3s"], false),
+    ] {
+        let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let running = run_script(&fleet, &marks, options, WAITS);
+        marks.wait_for("ready");
+        let mut server = Connection::to(&fleet[0]);
+        server.call(&["LPUSH", "list", "element"]);
+        server.order(&["RENAME", "list", "key"]);
+        if ends {
+            fs::write(marks.path("done"), "").unwrap();
+        }
+        let outcome = running.finish();
+        assert_eq!(outcome.code(), 74, "{options:?}: {}", outcome.stderr);
+        assert!(!outcome.stderr.contains("in time"), "{}", outcome.stderr);
+        let element = server.call(&["LPOP", "key"]);
+        assert_eq!(element.value().as_bytes(), Some(&b"element"[..]));
+    }
+}
