@@ -113,6 +113,8 @@ async fn locks_of(
     pattern: &[u8],
     is_cluster: bool,
 ) -> io::Result<Vec<Bytes>> {
+    /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
+    const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
     if is_cluster && let Some(line) = cluster_error(&mut node).await? {
         return Err(io::Error::other(line));
     }
@@ -131,13 +133,19 @@ async fn locks_of(
             }
             commands.push(vec![b"GETRANGE", key, b"0", length.as_bytes()]);
         }
-        let mut are_locks = node.call_all(&commands, is_owner).await?;
-        if is_cluster {
-            // drops the replies to `ASKING`
-            are_locks = are_locks.into_iter().skip(1).step_by(2).collect();
-        }
-        for (key, is_lock) in keys.into_iter().zip(are_locks) {
-            found.extend(is_lock?.then_some(key));
+        let mut replies = node.call_all(&commands, is_owner).await?.into_iter();
+        for key in keys {
+            let asking = if is_cluster { replies.next() } else { None };
+            match (asking, replies.next()) {
+                (_, Some(Ok(true))) => found.push(key),
+                (Some(Err(refusal)), Some(Err(line))) if line.starts_with("MOVED ") => {
+                    return Err(io::Error::other(refusal));
+                }
+                (_, Some(Err(line))) if !HARMLESS.iter().any(|words| line.contains(words)) => {
+                    return Err(io::Error::other(line));
+                }
+                _ => {}
+            }
         }
         if next == "0" {
             return Ok(found);
@@ -146,15 +154,11 @@ async fn locks_of(
     }
 }
 
-/// Reads a reply to `GETRANGE`: whether the value is an owner.
-fn is_owner(reply: Value<'_>) -> io::Result<bool> {
-    /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
-    const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
-    match reply.as_error().map(text) {
-        Some(line) if !HARMLESS.iter().any(|words| line.contains(words)) => {
-            Err(io::Error::other(line))
-        }
-        _ => Ok(reply.as_bytes().and_then(Owner::from_text).is_some()),
+/// Reads a reply: whether its value is an owner, or the line of its error.
+fn is_owner(reply: Value<'_>) -> Result<bool, String> {
+    match reply.as_error() {
+        Some(line) => Err(text(line)),
+        None => Ok(reply.as_bytes().and_then(Owner::from_text).is_some()),
     }
 }
 

@@ -147,6 +147,7 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
     let is_cluster = observer.client.is_cluster();
     let is_refusal = |probe: &[&[u8]], error: &str| match probe {
         [b"TIME"] => error.starts_with("NOPERM") || error.starts_with("ERR unknown command"),
+        [b"SET", ..] if error.starts_with("ERR unknown command") => true,
         // in a cluster, the counters have other names
         [b"ZSCORE", ..] => {
             error.starts_with("NOPERM") || error.starts_with("WRONGTYPE") && !is_cluster

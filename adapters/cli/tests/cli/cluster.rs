@@ -158,6 +158,11 @@ fn list_finds_a_key_whose_slot_is_moving() {
         Connection::to(&cluster[from]).order(&["MIGRATE", "127.0.0.1", &port, "job", "0", "5000"]);
         let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
         assert!(list.stdout.contains("`job`: done"), "{}", list.stdout);
+        let mut importer = Connection::to(&cluster[to]);
+        importer.order(&["ACL", "SETUSER", "default", "-asking"]);
+        let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
+        assert_eq!(list.code(), 69, "{}", list.stderr);
+        assert!(list.stderr.contains("'asking'"), "{}", list.stderr);
     });
 }
 

@@ -417,3 +417,12 @@ fn unlock_works_on_a_server_that_does_not_know_the_script() {
     let unlocked = outcome(quorlock_on("unlock", &urls, &["key"]));
     assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
 }
+
+#[test]
+fn a_server_without_set_does_not_vote() {
+    let _turn = turn::take();
+    let server = Server::start_young(&Options::new().with_line("rename-command SET \"\""));
+    let told = status(&[server.url()], &["--restart-check", "off"]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("SET"), "{}", told.stdout);
+}
