@@ -254,11 +254,15 @@ impl CoreClient {
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
     /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait
     /// for the next connection instead of failing at once.
+    ///
+    /// The client and the server may learn a new password at different times. So after this call, requests go on waiting if the
+    /// node refuses a password within 30 s after the end of its last working connection.
     pub fn set_credentials(&mut self, now: Instant, node: NodeId, credentials: Credentials) {
         let now = self.locks.advance(now);
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
+        link.credentials_change = true;
         link.next_login = (link.phase == LinkPhase::Handshake).then(|| credentials.clone());
         if link.session.is_ready() {
             self.scratch.clear();
@@ -782,11 +786,16 @@ impl CoreClient {
     }
 
     /// A connection has ended. Its open commands get no answer.
-    fn lose_link(&mut self, node: NodeId, problem: Problem) {
+    fn lose_link(&mut self, node: NodeId, mut problem: Problem) {
         let now = self.locks.cx.now;
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
+        if link.password_may_be_changing(now)
+            && let Problem::Server(error) = &mut problem
+        {
+            error.tolerate_wrong_password();
+        }
         let permanent = problem.is_permanent();
         let again = link.fail(now, permanent, &self.config.timing, &mut self.random);
         self.link_timers.set(node.index(), again);

@@ -22,6 +22,9 @@ use crate::wire::reply::Answer;
 /// connections at nearly the same time.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
+/// How long a client and a server may disagree about a password that is being changed.
+const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
+
 /// What a client sends over a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
@@ -56,6 +59,10 @@ pub(crate) struct Link {
     pub(crate) joined: VecDeque<CommandId>,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
+    /// Whether the caller has set credentials since the start. Then it may set others soon.
+    pub(crate) credentials_change: bool,
+    /// When the last connection ended that the server had accepted.
+    last_accepted: Option<Instant>,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
@@ -136,6 +143,8 @@ impl Link {
             open_waits: 0,
             joined: VecDeque::new(),
             next_login: None,
+            credentials_change: false,
+            last_accepted: None,
             timeout_reason: None,
             failures: 0,
             ready_since: Instant::NEVER,
@@ -164,6 +173,15 @@ impl Link {
     /// Whether there is a connection, or an attempt at one.
     pub(crate) const fn is_open(&self) -> bool {
         !matches!(self.phase, LinkPhase::Shut | LinkPhase::Waiting)
+    }
+
+    /// Call this when a connection ends. Returns true if a refused password may only mean that it is being changed.
+    pub(crate) fn password_may_be_changing(&mut self, now: Instant) -> bool {
+        if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) {
+            self.last_accepted = Some(now);
+        }
+        let is_recent = |at| now < at + PASSWORD_CHANGE;
+        self.credentials_change && self.last_accepted.is_some_and(is_recent)
     }
 
     /// The connection failed. Returns when to try the next one. If the server refuses us permanently, that is after a long pause.

@@ -142,6 +142,13 @@ impl ServerError {
         Self { kind, ..self }
     }
 
+    /// Makes the error transient, if it is about a wrong password.
+    pub(crate) fn tolerate_wrong_password(&mut self) {
+        if self.message.starts_with("WRONGPASS") {
+            self.kind = ErrorKind::Transient;
+        }
+    }
+
     /// The words of the server, at most 256 bytes. They begin with the code word, also if Redis 6 has put other words before it.
     #[must_use]
     pub fn message(&self) -> &str {

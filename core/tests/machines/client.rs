@@ -754,6 +754,25 @@ fn new_credentials_end_the_refusal_of_the_old_ones() {
     assert!(wire.sent().contains("fresh"));
 }
 
+#[test]
+fn a_wrong_password_is_temporary_only_while_it_may_be_changing() {
+    for (was_set, pause, is_permanent) in [(true, 1, false), (true, 31, true), (false, 1, true)] {
+        let mut wire = Wire::ready(config(1));
+        if was_set {
+            let credentials = with_password(None).nodes[0].credentials.clone().unwrap();
+            wire.client.set_credentials(wire.now, node(0), credentials);
+        }
+        wire.client
+            .handle_disconnected(wire.now, wire.conn, "killed");
+        wire.to(wire.now + millis(pause * 1_000));
+        wire.connect();
+        wire.receive("-WRONGPASS invalid username-password pair\r\n");
+        let problem = wire.client.problem(wire.now, node(0)).unwrap();
+        assert!(problem.to_string().contains("WRONGPASS"), "{problem}");
+        assert_eq!(problem.is_permanent(), is_permanent, "{was_set}, {pause}");
+    }
+}
+
 /// A long member keeps the server from storing the counters as a plain list. The server may lose it, so it is sent again.
 #[test]
 fn a_client_that_takes_many_locks_pads_the_counters() {

@@ -288,6 +288,29 @@ fn a_connection_outlives_a_login_that_fails() {
     block_on(guard.extend(Duration::from_secs(10))).unwrap();
 }
 
+/// The server gets the new password a second before the client does.
+#[test]
+fn a_waiter_outlives_a_password_that_is_wrong_for_a_moment() {
+    let server = Server::start(&Options::new().with_password("first"));
+    let mut admin = Connection::to(&server);
+    let password = Arc::new(Mutex::new("first"));
+    let known = Arc::clone(&password);
+    let builder = deployed(quorlock_tokio::builder()).logins(move || {
+        let password = (*known.lock().unwrap()).to_owned();
+        async { Ok(login(password)) }
+    });
+    let builder = builder.nodes([server.address().to_string()]).unwrap();
+    let client = builder.build().unwrap();
+    block_on(client.ready(Duration::from_secs(5))).unwrap();
+    admin.order(&["SET", "k", "another owner", "PX", "1000"]);
+    let waiter = thread::spawn(move || block_on(client.lock("k").acquire()));
+    admin.order(&["CONFIG", "SET", "requirepass", "second"]);
+    admin.call(&["CLIENT", "KILL", "USER", "default", "SKIPME", "yes"]);
+    thread::sleep(Duration::from_secs(1));
+    *password.lock().unwrap() = "second";
+    let _guard = waiter.join().unwrap().unwrap();
+}
+
 fn login(password: String) -> Login {
     Login {
         credentials: Credentials {
