@@ -69,8 +69,8 @@ impl BlockingClient {
     /// process gets it.
     ///
     /// # Errors
-    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, you can use the ticket
-    /// again.
+    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, the ticket may still
+    /// be valid; see [`Client::adopt`].
     pub fn adopt(&self, ticket: &Ticket) -> Result<BlockingGuard, AcquireError> {
         Ok(self.guard(block_on(self.0.adopt(ticket))?))
     }
@@ -98,7 +98,7 @@ impl BlockingClient {
     /// that is false. It is called again when this host leads again.
     ///
     /// # Errors
-    /// The client is closed, the servers refuse it permanently, or the name is not valid for a lock.
+    /// The client is closed or has too many locks, the servers refuse it permanently, or the name is not valid for a lock.
     pub fn lead<T>(
         &self,
         name: impl AsRef<[u8]>,

@@ -58,7 +58,8 @@ pub enum SeedFault {
 /// Why a lock was not acquired. The client holds nothing, and releases the votes that it got.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AcquireError {
-    /// The request is not valid: repeating it does not help.
+    /// The request is not valid: repeating it does not help. The exception is [`RequestError::TooManyLocks`], which lasts only
+    /// until other locks of the client have ended.
     #[error("lock {keys}: {fault}")]
     BadRequest {
         /// The keys of the request.
@@ -121,7 +122,8 @@ pub enum AcquireError {
 }
 
 impl AcquireError {
-    /// Whether you should give up: another try would fail in the same way, or it could run a job twice.
+    /// Whether you should give up: another try would fail in the same way, or it could run a job twice. This is also true
+    /// for [`RequestError::TooManyLocks`], although a later try may succeed.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         match self {

@@ -79,7 +79,7 @@ impl Client {
     /// shows the leader.
     ///
     /// # Errors
-    /// The client is closed, the servers refuse it permanently, or the name is not valid for a lock.
+    /// The client is closed or has too many locks, the servers refuse it permanently, or the name is not valid for a lock.
     pub async fn lead<F, W>(
         &self,
         name: impl AsRef<[u8]>,

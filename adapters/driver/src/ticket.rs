@@ -154,6 +154,9 @@ impl Client {
     /// Takes over a lock that another process has [detached](Guard::detach), with a new fencing token. If the message with the
     /// ticket is delivered twice, at most one of the two calls gets the lock. Tries for up to the length of the lease.
     ///
+    /// If you drop this future or close the client just after the nodes have granted the lock, the lock is released. Then the ticket
+    /// is used up, although you got no guard.
+    ///
     /// # Errors
     /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. If two calls compete for one ticket and both
     /// lose a connection, both may get this error. After other errors the ticket may be valid, so the message can be delivered
