@@ -245,11 +245,7 @@ fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer
             let released = release_reply(integer(released?)?)?;
             Answer::HandOver(Ok((released, acquire_reply(code, value)?)))
         }
-        Operation::Repair => {
-            let reply = acquire_reply(code, value)?;
-            let is_known = matches!(reply, AcquireReply::Granted | AcquireReply::HeldByOther(_));
-            is_known.then_some(Answer::Repair(Ok(reply)))?
-        }
+        Operation::Repair => Answer::Repair(Ok(acquire_reply(code, value)?)),
         Operation::Clock
         | Operation::Count
         | Operation::Inspect

@@ -179,13 +179,13 @@ fn the_codes_of_scripts() {
         (Extend, 1, Said::Done),
         (Extend, 0, Said::Missing),
         (Extend, -1, foreign(1_000)),
-        (Repair, 1, Said::Done),
-        (Repair, 0, foreign(1_000)),
     ];
     for verb in [Acquire, Arm, Extend, Repair] {
+        // a repair runs the script of an acquire, and may have a deadline too
+        let script = if verb == Repair { Acquire } else { verb };
         for code in -7..=2 {
             let bytes = format!("*3\r\n:{code}\r\n:1000\r\n:77\r\n");
-            let expected = table.iter().find(|row| (row.0, row.1) == (verb, code));
+            let expected = table.iter().find(|row| (row.0, row.1) == (script, code));
             let expected = expected.map(|(_, _, answer)| TimedAnswer {
                 answer: answer.to(verb),
                 server_us: Some(77),
