@@ -410,7 +410,7 @@ impl Context {
         };
         let released = release.settle(self.now);
         if is_crowded {
-            release.give_up_on_minority();
+            release.give_up_on_minority(&mut self.nodes);
         }
         if release.unconfirmed().is_empty() {
             self.releases.remove(id);

@@ -349,8 +349,13 @@ impl PendingRelease {
     /// at the deadline of the acquire has expired.
     fn is_outdated_on(&self, now: Instant, nodes: &Nodes, node: NodeId) -> bool {
         let has_deadline = nodes.clock_for_deadlines(node).is_some();
-        let latest_end = self.keys_end + self.window.until.duration_since(self.window.from);
-        has_deadline && latest_end <= now && !self.held.contains(node) && self.next_owner.is_none()
+        let is_over = self.latest_end() <= now;
+        has_deadline && is_over && !self.held.contains(node) && self.next_owner.is_none()
+    }
+
+    /// When a key ends that a node has set at the deadline of the acquire.
+    fn latest_end(&self) -> Instant {
+        self.keys_end + self.window.until.duration_since(self.window.from)
     }
 
     /// A node has refused the handover that included this release. It gets the release again, at once or after a pause.
@@ -429,9 +434,15 @@ impl PendingRelease {
     }
 
     /// Does not repeat the release on nodes that have not granted the lock, if no caller waits and these nodes are no quorum.
-    pub(crate) const fn give_up_on_minority(&mut self) {
+    /// Notes these nodes as unconfirmed, and also those that were left out of a mark.
+    pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
+        let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.unconfirmed().len() < self.needed {
             self.retrying = self.retrying.intersection(self.held);
+        }
+        for node in doubtful.difference(self.unconfirmed()) {
+            nodes.note_unconfirmed(node, self.latest_end());
+            self.on_mark_refused(nodes, node);
         }
     }
 

@@ -431,7 +431,7 @@ impl Nodes {
         })
     }
 
-    /// A node has refused a release or the mark of a job, and is not asked again. It counts as unconfirmed until this time.
+    /// A node may lack a release or the mark of a job, and is not asked again. It counts as unconfirmed until this time.
     pub(crate) fn note_unconfirmed(&mut self, node: NodeId, until: Instant) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             entry.unconfirmed_until = entry.unconfirmed_until.max(until);

@@ -643,6 +643,45 @@ fn marks_that_one_node_refuses_leave_room_for_new_locks() {
     }
 }
 
+/// Node 2 is down, or refuses each command. Later it gets the marks that the client has kept.
+#[test]
+fn closing_names_a_node_whose_marks_were_dropped() {
+    for is_down in [false, true] {
+        let mut config = config(3);
+        (config.limits.locks, config.limits.in_flight) = (4, 4);
+        let mut world = World::with(&config);
+        if is_down {
+            world.down(2);
+        }
+        let answer = |world: &mut World, command: &Command, said: Said| {
+            if !is_down {
+                world.answer(2, command, failed("MISCONF"));
+            }
+            world.answer(0, command, said.clone());
+            world.answer(1, command, said);
+            world.event();
+        };
+        for _ in 0..6 {
+            let lock = world.acquire(Wait::Try);
+            let acquire = world.command(Operation::Acquire);
+            answer(&mut world, &acquire, Said::Done);
+            let mark = world.finish(lock);
+            answer(&mut world, &mark, both(Said::Done, Said::Done));
+        }
+        world.now += millis(100);
+        world.set.handle_timeout(world.now);
+        if is_down {
+            world.ready(2);
+        }
+        while let Some(mark) = world.poll_command() {
+            world.answer(2, &mark, both(Said::Missing, Said::Done));
+        }
+        world.set.close(world.now, world.now + millis(100));
+        let unconfirmed = nodes(&[2]);
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
+    }
+}
+
 /// The node refuses the mark of each job, and each mark is repeated for a minute.
 #[test]
 fn the_pauses_of_a_release_grow_if_no_caller_waits_for_it() {
