@@ -201,7 +201,8 @@ pub enum Verdict<T> {
     },
     /// No quorum of nodes has our key any more. After a broken connection or an unknown error, the client can't tell whether the
     /// release deleted the key or the key was gone before. It assumes that the release did. It also assumes that a silent node
-    /// still had the key.
+    /// still had the key. Without `CLIENT KILL`, a late acquire may set the key again after a node has answered; the client then
+    /// repeats the release there.
     Verified,
 }
 
