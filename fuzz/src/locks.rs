@@ -98,9 +98,8 @@ impl Intent {
                 lives.acquire(locks, now, request);
             }
             Self::Adopt(choice, ttl, wait) => {
-                if let Some((key, grant)) = lives.pick_grant(choice)
-                    && lives.is_detached(grant.owner)
-                {
+                if let Some(index) = usize::from(choice).checked_rem(lives.tickets.len()) {
+                    let (key, grant) = lives.tickets[index].clone();
                     let mut request = AcquireRequest::new(key, lease(ttl));
                     (request.wait, request.adopts) = (wait.starting_at(now), Some(grant));
                     lives.acquire(locks, now, request);
@@ -129,7 +128,12 @@ impl Intent {
             }
             Self::Finish(choice, span) => {
                 if let Some(lock) = lives.pick(choice) {
-                    lives.release_asked(lock, locks.finish(now, lock, millis(span)).is_ok());
+                    let is_accepted = locks.finish(now, lock, millis(span)).is_ok();
+                    lives.release_asked(lock, is_accepted);
+                    let life = lives.life(lock);
+                    if is_accepted && life.is_valid(now) && !life.keys.are_several() {
+                        life.mark = Some(now + millis(span));
+                    }
                 }
             }
             Self::Inspect(key) => {
@@ -164,8 +168,9 @@ pub(crate) fn keys(choice: u8) -> Keys {
     Keys::new(names.into_iter().take(count)).expect("one, or two that differ")
 }
 
+/// A lease of up to 11 s, so that the client refuses only a few as too long.
 fn lease(ttl: u16) -> Ttl {
-    Ttl::new(millis(ttl.max(1))).expect("1 ms to 65 s")
+    Ttl::new(millis((ttl % 11_000).max(1))).expect("1 ms to 11 s")
 }
 
 /// A number of milliseconds.
@@ -177,8 +182,8 @@ pub(crate) fn millis(span: u16) -> Duration {
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycles {
     lives: Vec<Life>,
-    /// The owners of the locks that were detached.
-    detached: Vec<Owner>,
+    /// The locks that were detached, each with its first key.
+    pub(crate) tickets: Vec<(Bytes, Detached)>,
     /// The user data of the inspections without a result.
     inspections: BTreeSet<u64>,
     closing: bool,
@@ -186,15 +191,25 @@ pub(crate) struct Lifecycles {
 }
 
 #[derive(Debug)]
-struct Life {
-    lock: LockId,
-    /// Its first key.
-    key: Bytes,
+pub(crate) struct Life {
+    pub(crate) lock: LockId,
+    pub(crate) keys: Keys,
+    /// Its deadline. An adoption may fail at any time.
+    pub(crate) waits_until: Instant,
     /// Its owner and token, once it is granted.
-    grant: Option<Detached>,
+    pub(crate) grant: Option<Detached>,
+    /// When the mark ends that `finish` has asked for.
+    pub(crate) mark: Option<Instant>,
     stage: Stage,
     /// `release` was accepted, so one `Released` must follow.
     release_asked: bool,
+}
+
+impl Life {
+    /// Whether the lock is granted, and its validity has not ended.
+    pub(crate) fn is_valid(&self, now: Instant) -> bool {
+        matches!(self.stage, Stage::Held { until, .. } if now < until)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -213,7 +228,12 @@ impl Lifecycles {
     /// Requests a lock, and follows it if the request is accepted.
     fn acquire(&mut self, locks: &mut impl LockCalls, now: Instant, mut request: AcquireRequest) {
         request.user_data = self.lives.len() as u64;
-        let key = request.keys.first().clone();
+        let keys = request.keys.clone();
+        let waits_until = match (request.wait, request.adopts) {
+            (Wait::Forever, None) => Instant::NEVER,
+            (Wait::Until(deadline), None) => deadline,
+            _ => now,
+        };
         let Ok(lock) = locks.acquire(now, request) else {
             return;
         };
@@ -221,8 +241,10 @@ impl Lifecycles {
         assert!(self.lives.iter().all(|life| life.lock != lock), "{lock:?}");
         self.lives.push(Life {
             lock,
-            key,
+            keys,
             grant: None,
+            mark: None,
+            waits_until,
             stage: Stage::Acquiring,
             release_asked: false,
         });
@@ -238,7 +260,7 @@ impl Lifecycles {
     /// The first key, the owner and the token of a lock of this run, if it was ever granted.
     fn pick_grant(&mut self, choice: u8) -> Option<(Bytes, Detached)> {
         let life = self.life(self.pick(choice)?);
-        Some((life.key.clone(), life.grant?))
+        Some((life.keys.first().clone(), life.grant?))
     }
 
     /// `detach` was called. Only a lock that is held can be detached, and then it has no more events.
@@ -249,13 +271,14 @@ impl Lifecycles {
         assert_eq!(accepted, open && is_held, "{life:?}");
         if let Some(grant) = life.grant.filter(|_| accepted) {
             life.stage = Stage::Ended;
-            self.detached.push(grant.owner);
+            let key = life.keys.first().clone();
+            self.tickets.push((key, grant));
         }
     }
 
     /// Whether the lock of this owner was left to another client.
     pub(crate) fn is_detached(&self, owner: Owner) -> bool {
-        self.detached.contains(&owner)
+        self.tickets.iter().any(|(_, grant)| grant.owner == owner)
     }
 
     /// `release` or `finish` was called. Only a lock that is held or lost can be released, and only once. `close` releases all locks.
@@ -291,6 +314,24 @@ impl Lifecycles {
     pub(crate) fn waiters(&self) -> usize {
         let is_waiting = |life: &&Life| life.stage == Stage::Acquiring;
         self.lives.iter().filter(is_waiting).count()
+    }
+
+    /// The locks that are held or lost, and that the application has not released.
+    pub(crate) fn granted(&self) -> impl Iterator<Item = &Life> {
+        self.lives.iter().filter(|life| {
+            let is_granted = matches!(life.stage, Stage::Held { .. } | Stage::Lost);
+            is_granted && !life.release_asked && !self.closing
+        })
+    }
+
+    pub(crate) fn get(&self, lock: LockId) -> &Life {
+        let known = self.lives.iter().find(|life| life.lock == lock);
+        known.expect("a lock of this run")
+    }
+
+    /// Whether `close` was called.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing
     }
 
     /// Whether `Closed` was polled.

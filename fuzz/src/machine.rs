@@ -13,14 +13,11 @@ use quorlock_core::{
     Problem, RestartCheck, ServerError, StoredLock,
 };
 
-use crate::CLIENT_ID;
 use crate::locks::{Intent, Lifecycles, keys, millis};
+use crate::{CLIENT_ID, LATEST};
 
 const NODES: usize = 3;
 const NEEDED: usize = 2;
-
-/// A node executes a command at most this long after it was sent. The client gives up on a release after a minute.
-const LATEST: Duration = Duration::from_secs(45);
 
 #[derive(Arbitrary, Debug)]
 enum Step {
@@ -440,9 +437,7 @@ impl Reply {
                 };
                 acquired.map(|acquired| Answer::HandOver(Ok((released, acquired))))
             }
-            (Instruction::Repair(claim), Self::Missing | Self::Done | Self::HeldByOther(_)) => {
-                self.acquire(claim).map(|it| Answer::Repair(Ok(it)))
-            }
+            (Instruction::Repair(claim), _) => self.acquire(claim).map(|it| Answer::Repair(Ok(it))),
             (Instruction::Arm, Self::Missing | Self::HeldByOther(_)) => {
                 Some(Answer::Arm(Ok(ArmReply::Quarantined(millis(1_000)))))
             }

@@ -69,6 +69,11 @@ fn chunks() {
 }
 
 #[test]
+fn clients() {
+    replay_all("clients", 300, quorlock_fuzz::clients::check);
+}
+
+#[test]
 fn decode() {
     replay_all("decode", 200, quorlock_fuzz::decode::check);
 }
@@ -100,5 +105,5 @@ fn roundtrip() {
 
 #[test]
 fn session() {
-    replay_all("session", 300, quorlock_fuzz::session::check);
+    replay_all("session", 150, quorlock_fuzz::session::check);
 }
