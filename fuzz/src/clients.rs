@@ -827,3 +827,52 @@ fn endpoint(choice: u8) -> Endpoint {
 fn server_time(now: Instant) -> ServerTime {
     ServerTime::from_micros(1_700_000_000_000_000 + now.as_nanos() / 1_000)
 }
+
+/// Runs that the minimised corpus lacks, because they reach no code that other runs miss.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RESTART: ServerStep = ServerStep::Restart { keeps_keys: false };
+
+    /// Runs the steps after the first client has got a lock.
+    fn run(setup: Setup, steps: impl IntoIterator<Item = Step<'static>>) {
+        let mut world = World::new(setup);
+        let start = [Step::Work(false), Step::Run(Span(50))];
+        start.into_iter().chain(steps).for_each(|it| world.step(it));
+        world.serve_all_waiters();
+        world.close();
+    }
+
+    #[test]
+    fn servers_that_have_lost_the_key_grant_no_second_lock() {
+        let steps = [
+            Step::Link(false, 0, LinkStep::Block(true)),
+            Step::Link(false, 1, LinkStep::Block(true)),
+            Step::Server(0, RESTART),
+            Step::Server(1, RESTART),
+            Step::Work(true),
+            Step::Run(Span(100)),
+        ];
+        run(Setup::default(), steps);
+    }
+
+    /// One of these runs pauses while the repair is on its way.
+    #[test]
+    fn a_repair_after_its_deadline_does_not_end_the_connection() {
+        let setup = Setup {
+            forbids_kill: true,
+            ..Setup::default()
+        };
+        for round_trips in 1..10 {
+            let mut steps = vec![
+                Step::Server(0, RESTART),
+                Step::RoundTrip,
+                Step::Pause(Span(70)),
+            ];
+            steps.extend((0..round_trips).map(|_| Step::RoundTrip));
+            steps.push(Step::Pause(Span(140)));
+            run(setup, steps);
+        }
+    }
+}
