@@ -105,5 +105,5 @@ fn roundtrip() {
 
 #[test]
 fn session() {
-    replay_all("session", 150, quorlock_fuzz::session::check);
+    replay_all("session", 300, quorlock_fuzz::session::check);
 }
