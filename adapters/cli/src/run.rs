@@ -215,16 +215,15 @@ async fn acquire(
     supervisor: &mut Supervisor,
 ) -> Result<Granted, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
-    let began = Instant::now();
-    let one = |guard| Granted::Lock(MultiGuard::one(guard, began.elapsed()));
+    let one = |guard: quorlock_tokio::Guard| {
+        let waited = guard.grant().waited;
+        Granted::Lock(MultiGuard::one(guard, waited))
+    };
     let granted = async {
         if let Some(job) = job {
             return Ok(match job.acquire_within(patience).await? {
                 JobTurn::DoneElsewhere(again_in) => Granted::DoneElsewhere(again_in),
-                JobTurn::Mine(guard) => {
-                    let waited = guard.grant().waited;
-                    Granted::Lock(MultiGuard::one(guard, waited))
-                }
+                JobTurn::Mine(guard) => one(guard),
             });
         }
         if let Some(ticket) = &args.ticket
