@@ -313,6 +313,13 @@ pub enum Holder {
 }
 
 impl Inspected {
+    /// Whether a quorum of the nodes has no mark of a finished job. Then the job is not done, whatever the other nodes store.
+    #[must_use]
+    pub fn lacks_mark(&self) -> bool {
+        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+        stored.filter(|it| !it.is_mark()).count() >= self.needed
+    }
+
     /// What the answers mean together.
     #[must_use]
     pub fn holder(&self) -> Holder {

@@ -45,6 +45,15 @@ pub struct Detached {
     pub token: Option<FencingToken>,
 }
 
+/// What the caller of [`inspect`](crate::CoreClient::inspect) wants to know. That decides how long the client waits for slow nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum InspectFor {
+    /// What each node stores. After a quorum has answered, the other nodes get 200 ms, or up to 800 ms if the answers differ.
+    Holder,
+    /// Whether a job is done. The client stops waiting when a quorum has the mark, or [lacks it](crate::event::Inspected::lacks_mark).
+    Mark,
+}
+
 impl AcquireRequest {
     /// One try for one key, with automatic renewal and user data 0.
     pub fn new(key: impl Into<Bytes>, ttl: Ttl) -> Self {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorlock_core::commands::Locks;
 use quorlock_core::event::LeaseLostCause;
 use quorlock_core::{
-    AcquireRequest, CoreClient, Detached, Event, ExtendRequestError, Instant, Keys, LockId, Owner,
-    RequestError, Ttl, UnknownLock, Wait,
+    AcquireRequest, CoreClient, Detached, Event, ExtendRequestError, InspectFor, Instant, Keys,
+    LockId, Owner, RequestError, Ttl, UnknownLock, Wait,
 };
 
 /// One call. It names a lock of the run by a number, and times are in milliseconds.
@@ -78,7 +78,7 @@ lock_calls! {
     fn detach(now: Instant, lock: LockId) -> Result<(), UnknownLock>;
     fn extend(now: Instant, lock: LockId, ttl: Ttl) -> Result<usize, ExtendRequestError>;
     fn finish(now: Instant, lock: LockId, span: Duration) -> Result<(), UnknownLock>;
-    fn inspect(now: Instant, key: Bytes, user_data: u64) -> Result<(), RequestError>;
+    fn inspect(now: Instant, key: Bytes, purpose: InspectFor, user_data: u64) -> Result<(), RequestError>;
     fn release(now: Instant, lock: LockId) -> Result<(), UnknownLock>;
     fn unlock(now: Instant, key: Bytes, owner: Owner) -> Result<(), RequestError>;
 }
@@ -138,8 +138,13 @@ impl Intent {
             }
             Self::Inspect(key) => {
                 let number = lives.inspections.last().map_or(0, |last| last + 1);
+                let purpose = if key < 128 {
+                    InspectFor::Holder
+                } else {
+                    InspectFor::Mark
+                };
                 if locks
-                    .inspect(now, keys(key).first().clone(), number)
+                    .inspect(now, keys(key).first().clone(), purpose, number)
                     .is_ok()
                 {
                     lives.inspections.insert(number);

@@ -6,7 +6,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorlock_core::{CommandError, Instant, Keys, Owner, RequestError, StoredLock, event::Holder};
+use quorlock_core::{
+    CommandError, InspectFor, Instant, Keys, Owner, RequestError, StoredLock, event::Holder,
+};
 use smallvec::SmallVec;
 
 use crate::events::{ClientEvent, Events};
@@ -101,13 +103,26 @@ impl Client {
     /// # Errors
     /// The key is not valid for a lock, or the client is closed.
     pub async fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
+        self.inspect_for(owned(key), InspectFor::Holder).await
+    }
+
+    pub(crate) async fn inspect_for(
+        &self,
+        key: Bytes,
+        purpose: InspectFor,
+    ) -> Result<LockStatus, RequestError> {
         let state = &self.handle.state;
-        let key = owned(key);
-        let mut found = state.inspect(key.clone())?.wait(Clone::clone).await?;
-        if found.holder() == Holder::Unknown
-            && nodes::missing_connections(state, &key, &found).await
-        {
-            found = state.inspect(key)?.wait(Clone::clone).await?;
+        let ask = async || {
+            state
+                .inspect(key.clone(), purpose)?
+                .wait(Clone::clone)
+                .await
+        };
+        let mut found = ask().await?;
+        let is_settled =
+            found.holder() != Holder::Unknown || purpose == InspectFor::Mark && found.lacks_mark();
+        if !is_settled && nodes::missing_connections(state, &key, &found).await {
+            found = ask().await?;
         }
         Ok(LockStatus {
             holder: found.holder(),

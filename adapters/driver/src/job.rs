@@ -5,9 +5,10 @@ use core::pin::pin;
 use core::time::Duration;
 use std::time::Instant as Monotonic;
 
+use futures_util::future::select;
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, Instant, Keys, Owner, Problem, Replication, RequestError,
+    CommandError, FencingToken, InspectFor, Instant, Keys, Problem, Replication, RequestError,
     StoredLock, Ttl, TtlError,
 };
 
@@ -244,11 +245,7 @@ impl Job {
             return Err(invalid(keys, RequestError::SeveralInJob));
         }
         let began = self.now();
-        // check often enough to see the "done" mark before it expires
-        let step = match self.done_for {
-            Duration::ZERO => PATIENCE,
-            span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
-        };
+        let step = self.step();
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
         let (mut limit, mut was_contended) = (patience, false);
@@ -299,6 +296,14 @@ impl Job {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
+        }
+    }
+
+    /// The pause between two looks for the mark. It is short enough to see each mark before it expires.
+    fn step(&self) -> Duration {
+        match self.done_for {
+            Duration::ZERO => PATIENCE,
+            span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
         }
     }
 
@@ -393,7 +398,8 @@ impl Job {
         let client = self.request.client();
         let runtime = client.runtime();
         loop {
-            let holder = self.status().await.map_or(Holder::Unknown, |it| it.holder);
+            let status = self.status(InspectFor::Holder).await;
+            let holder = status.map_or(Holder::Unknown, |it| it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
             // after this time, the mark may be gone again
             if matches!(holder, Holder::Done(_)) || elapsed >= rest {
@@ -413,11 +419,32 @@ impl Job {
     }
 
     /// What the nodes store for the job, if they answer in time.
-    async fn status(&self) -> Option<LockStatus> {
+    async fn status(&self, purpose: InspectFor) -> Option<LockStatus> {
         let (client, keys) = (self.request.client(), self.request.keys().ok()?);
-        self.within(PATIENCE, client.inspect(keys.first()))
-            .await?
-            .ok()
+        let status = client.inspect_for(keys.first().clone(), purpose);
+        self.within(PATIENCE, status).await?.ok()
+    }
+
+    /// Reads the nodes. If the mark has reached only some of them, this waits for the slowest node, which may be frozen. So the host
+    /// looks again meanwhile. A later look counts only if it shows that the job is done: it may have missed marks that have expired.
+    async fn look_for_mark(&self) -> Option<LockStatus> {
+        let runtime = &self.request.handle.state.runtime;
+        // both are boxed, to keep the future of a job small
+        let done = Box::pin(async {
+            let mut at = runtime.now() + self.step();
+            loop {
+                runtime.timer(at).await;
+                at = runtime.now() + self.step();
+                let status = self.within(self.step(), self.status(InspectFor::Mark));
+                if let Some(status) = status.await.flatten()
+                    && matches!(status.holder, Holder::Done(_))
+                {
+                    return Some(status);
+                }
+            }
+        });
+        let first = Box::pin(self.status(InspectFor::Mark));
+        select(first, done).await.factor_first().0
     }
 
     /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt`.
@@ -430,7 +457,7 @@ impl Job {
         began: Instant,
     ) -> Result<Option<Duration>, AcquireError> {
         let (client, asked) = (self.request.client(), self.now());
-        let Some(status) = self.status().await else {
+        let Some(status) = self.look_for_mark().await else {
             if let Some(doubt) = doubt {
                 let nodes = client.nodes().into_iter();
                 doubt.outage = nodes
@@ -504,9 +531,8 @@ impl Doubt {
 
 /// How long the mark of a job still lasts on a node, if the node has one.
 fn mark(answer: &Result<StoredLock, CommandError>) -> Option<Duration> {
-    let stored = answer.as_ref().ok()?;
-    let is_mark = stored.owner.as_deref() == Some(&Owner::DONE.text());
-    is_mark.then_some(stored.left.unwrap_or(Duration::MAX))
+    let stored = answer.as_ref().ok().filter(|it| it.is_mark())?;
+    Some(stored.left.unwrap_or(Duration::MAX))
 }
 
 /// The name and the problem of a node that could not be read.

@@ -15,8 +15,8 @@ use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
 use quorlock_core::{
-    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, Instant, Keys, LockId, NodeId,
-    NodeSet, RequestError, Ttl, UnknownLock,
+    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, InspectFor, Instant, Keys,
+    LockId, NodeId, NodeSet, RequestError, Ttl, UnknownLock,
     event::{Closed, Inspected},
 };
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -255,14 +255,18 @@ impl ClientState {
     }
 
     /// Asks the nodes who has a lock.
-    pub(crate) fn inspect(&self, key: Bytes) -> Result<Arc<Watched<InspectResult>>, RequestError> {
+    pub(crate) fn inspect(
+        &self,
+        key: Bytes,
+        purpose: InspectFor,
+    ) -> Result<Arc<Watched<InspectResult>>, RequestError> {
         self.with_core(|shared, now, _| {
             if shared.ended {
                 return Err(RequestError::Closed);
             }
             shared.inspected += 1;
             let number = shared.inspected;
-            shared.core.inspect(now, key, number)?;
+            shared.core.inspect(now, key, purpose, number)?;
             let inspection = Arc::new(Watched::new(None));
             shared.inspections.insert(number, Arc::clone(&inspection));
             Ok(inspection)

@@ -22,7 +22,7 @@ use crate::nodes::NodeState;
 use crate::nodes::id::{Conn, NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::owner::Owner;
-use crate::request::{AcquireRequest, ExtendRequestError, RequestError, UnknownLock};
+use crate::request::{AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock};
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::timers::Timers;
@@ -390,9 +390,10 @@ impl CoreClient {
         &mut self,
         now: Instant,
         key: impl Into<Bytes>,
+        purpose: InspectFor,
         user_data: u64,
     ) -> Result<(), RequestError> {
-        self.locks.inspect(now, key, user_data)
+        self.locks.inspect(now, key, purpose, user_data)
     }
 
     /// See [`Locks::unlock`].

@@ -3,11 +3,12 @@
 use core::time::Duration;
 
 use crate::cluster::redirect::Redirects;
-use crate::event::{Event, Inspected};
+use crate::event::{Event, Holder, Inspected};
 use crate::keys::Keys;
 use crate::lock::context::Context;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::request::InspectFor;
 use crate::time::Instant;
 use crate::util::slab::{Id, Slab};
 use crate::wire::command::{Command, Instruction};
@@ -29,6 +30,7 @@ pub(super) struct Inspections {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Inspection {
     keys: Keys,
+    purpose: InspectFor,
     asked: Instant,
     pending: NodeSet,
     /// Redirects between the nodes of a cluster.
@@ -51,7 +53,13 @@ impl Inspections {
     }
 
     /// Asks every node that votes on these keys, including nodes in quarantine.
-    pub(super) fn start(&mut self, cx: &mut Context, keys: Keys, user_data: u64) {
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context,
+        keys: Keys,
+        purpose: InspectFor,
+        user_data: u64,
+    ) {
         let group = cx.group(&keys, cx.nodes.connected);
         let pending = group.voters.intersection(cx.nodes.connected);
         let unreachable = group.voters.difference(pending).iter().map(|node| {
@@ -61,6 +69,7 @@ impl Inspections {
         });
         let id = self.open.insert(|_| Inspection {
             keys: keys.clone(),
+            purpose,
             asked: cx.now,
             pending,
             redirects: Redirects::NONE,
@@ -88,6 +97,11 @@ impl Inspections {
         {
             let found = &mut inspection.found;
             found.nodes.push((node, answer));
+            if inspection.purpose == InspectFor::Mark
+                && (found.lacks_mark() || matches!(found.holder(), Holder::Done(_)))
+            {
+                return self.give_up(cx, id, &CommandError::NotSent(Problem::Silent));
+            }
             let answers = found.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
             let mut owners = answers.map(|it| &it.owner);
             if owners.clone().count() == found.needed {

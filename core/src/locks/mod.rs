@@ -41,7 +41,8 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::quorum::Group;
 use crate::request::{
-    AcquireRequest, ExtendRequestError, RequestError, UnknownLock, check_keys, check_ttl,
+    AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock, check_keys,
+    check_ttl,
 };
 use crate::time::{Instant, Ttl};
 use crate::token::Fencing;
@@ -254,6 +255,7 @@ impl Locks {
         &mut self,
         now: Instant,
         key: impl Into<Bytes>,
+        purpose: InspectFor,
         user_data: u64,
     ) -> Result<(), RequestError> {
         self.advance(now);
@@ -263,7 +265,8 @@ impl Locks {
         if self.inspections.len() >= limit {
             return Err(RequestError::TooManyInspections { limit });
         }
-        self.inspections.start(&mut self.cx, key, user_data);
+        self.inspections
+            .start(&mut self.cx, key, purpose, user_data);
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use quorlock_resp::{Items, Value};
 use super::command::Operation;
 use super::server_error::{ErrorKind, ServerError};
 use crate::nodes::problem::Problem;
+use crate::owner::Owner;
 
 /// The answer to a [`Command`](crate::commands::Command), or why there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -95,6 +96,14 @@ pub struct StoredLock {
     pub owner: Option<Bytes>,
     /// The time until the key expires; `None` if it never does or there is no key.
     pub left: Option<Duration>,
+}
+
+impl StoredLock {
+    /// Whether the key is the mark of a finished job.
+    #[must_use]
+    pub fn is_mark(&self) -> bool {
+        self.owner.as_deref() == Some(&Owner::DONE.text())
+    }
 }
 
 /// The answer of a node that was asked to arm itself.

@@ -1,7 +1,8 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, Keys, LockId, MAX_NODES, Owner, Problem, Ttl, Wait,
+    AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
+    Ttl, Wait,
     event::{AcquireFailure, Verdict},
     server::{HashSlot, script},
 };
@@ -998,7 +999,10 @@ fn an_older_slot_map_drops_no_node_that_a_redirect_has_named() {
 #[test]
 fn a_question_for_the_holder_follows_its_slot() {
     let mut world = World::halves();
-    world.client.inspect(world.now, "foo", 7).unwrap();
+    world
+        .client
+        .inspect(world.now, "foo", InspectFor::Holder, 7)
+        .unwrap();
     assert!(world.sent("b").contains("EVAL"));
     world.receive("b", &World::ask("a"));
     assert!(world.sent("a").contains("ASKING"));

@@ -9,8 +9,8 @@ use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::server::script;
 use quorlock_core::session::{Received, Session};
 use quorlock_core::{
-    AcquireRequest, CommandError, Config, Credentials, Event, Instant, LockId, NodeConfig, Output,
-    Problem, RestartCheck, Ttl, Wait,
+    AcquireRequest, CommandError, Config, Credentials, Event, InspectFor, Instant, LockId,
+    NodeConfig, Output, Problem, RestartCheck, Ttl, Wait,
 };
 use quorlock_resp::DecodeLimits;
 
@@ -766,7 +766,9 @@ fn acquire(wire: &mut Wire, key: &str) -> LockId {
 fn fill(wire: &mut Wire) -> usize {
     wire.events();
     let is_refused = |_: &usize| {
-        wire.client.inspect(wire.now, "question", 0).unwrap();
+        wire.client
+            .inspect(wire.now, "question", InspectFor::Holder, 0)
+            .unwrap();
         let Some(Event::Inspected(found)) = wire.events().pop() else {
             return false;
         };

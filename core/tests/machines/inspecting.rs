@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorlock_core::{
-    CommandError, Event, Problem, RequestError, StoredLock,
+    CommandError, Event, InspectFor, Owner, Problem, RequestError, StoredLock,
     commands::{Answer, Operation},
     event::{Holder, Inspected},
 };
@@ -27,7 +27,10 @@ fn inspected(world: &mut World) -> Inspected {
 fn every_node_is_asked_and_the_answers_come_together() {
     let mut world = World::new(3);
     world.down(1);
-    world.set.inspect(world.now, "key", 5).unwrap();
+    world
+        .set
+        .inspect(world.now, "key", InspectFor::Holder, 5)
+        .unwrap();
     let command = world.command(Operation::Inspect);
     assert_eq!(command.to.len(), 2);
     let answer = Answer::Inspect(Ok(stored("a")));
@@ -60,7 +63,10 @@ fn every_node_is_asked_and_the_answers_come_together() {
 #[test]
 fn a_silent_node_is_not_waited_for_without_end() {
     let mut world = World::new(3);
-    world.set.inspect(world.now, "key", 0).unwrap();
+    world
+        .set
+        .inspect(world.now, "key", InspectFor::Holder, 0)
+        .unwrap();
     let command = world.command(Operation::Inspect);
     for index in [0, 1] {
         let answer = Answer::Inspect(Ok(StoredLock::default()));
@@ -84,7 +90,10 @@ fn a_silent_node_is_not_waited_for_without_end() {
 fn the_timer_gives_the_last_node_more_time_if_its_answer_matters() {
     for (second, timeout) in [("a", 201), ("b", 800)] {
         let mut world = World::new(3);
-        world.set.inspect(world.now, "key", 0).unwrap();
+        world
+            .set
+            .inspect(world.now, "key", InspectFor::Holder, 0)
+            .unwrap();
         let id = world.command(Operation::Inspect).id;
         for (index, owner) in [(0, "a"), (1, second)] {
             let answer = Answer::Inspect(Ok(stored(owner)));
@@ -95,13 +104,41 @@ fn the_timer_gives_the_last_node_more_time_if_its_answer_matters() {
 }
 
 #[test]
+fn a_look_for_a_mark_ends_when_a_quorum_lacks_it() {
+    let mark = StoredLock {
+        owner: Some(Bytes::copy_from_slice(&Owner::DONE.text())),
+        ..stored("")
+    };
+    for answers in [
+        vec![stored("a"), stored("b")],
+        vec![mark, stored("a"), StoredLock::default()],
+    ] {
+        let mut world = World::new(3);
+        world
+            .set
+            .inspect(world.now, "key", InspectFor::Mark, 0)
+            .unwrap();
+        let id = world.command(Operation::Inspect).id;
+        for (index, stored) in answers.into_iter().enumerate() {
+            world.no_event();
+            let answer = Answer::Inspect(Ok(stored));
+            world.set.handle_answer(at(1), node(index), id, answer);
+        }
+        assert!(inspected(&mut world).lacks_mark());
+    }
+}
+
+#[test]
 fn a_client_that_closes_answers_what_is_open() {
     let mut world = World::new(1);
-    world.set.inspect(world.now, "key", 0).unwrap();
+    world
+        .set
+        .inspect(world.now, "key", InspectFor::Holder, 0)
+        .unwrap();
     world.set.close(world.now, at(10));
     assert_eq!(inspected(&mut world).holder(), Holder::Unknown);
     assert!(matches!(world.event(), Event::Closed(_)));
-    let late = world.set.inspect(world.now, "key", 0);
+    let late = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
     assert_eq!(late, Err(RequestError::Closed));
 }
 
@@ -111,8 +148,11 @@ fn open_questions_are_limited() {
     config.limits.in_flight = 4;
     let mut world = World::with(&config);
     for _ in 0..4 {
-        world.set.inspect(world.now, "key", 0).unwrap();
+        world
+            .set
+            .inspect(world.now, "key", InspectFor::Holder, 0)
+            .unwrap();
     }
-    let refused = world.set.inspect(world.now, "key", 0);
+    let refused = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
     assert_eq!(refused, Err(RequestError::TooManyInspections { limit: 4 }));
 }

@@ -23,6 +23,7 @@ use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
 
 const TICKS: u32 = 10;
+const SECOND: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_mins(1);
 
 /// Whether `holds` is true in many worlds.
@@ -241,6 +242,77 @@ fn a_host_that_is_a_little_late_takes_over_a_failed_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
         let result = second_host(Err(()), INTERVAL, (awake, INTERVAL / 12));
         assert!(matches!(result, Ok(JobTurn::Mine(_))), "{result:?}");
+    }
+}
+
+/// Lets time pass.
+fn pass(world: &Hosts, span: Duration) {
+    let clock = world.clone();
+    world.run(async move { clock.sleep(span).await });
+}
+
+/// Clients that have had a second to connect.
+fn connected<const N: usize>(world: &Hosts) -> [Client; N] {
+    let clients = [(); N].map(|()| world.builder().build().unwrap());
+    pass(world, SECOND);
+    clients
+}
+
+/// The first look of the late host sees the marks, and may wait for the frozen node. Later looks come after the end of the marks.
+#[test]
+fn a_later_look_does_not_hide_the_marks_that_the_first_has_seen() {
+    for (nodes, without_mark) in [(3, None), (3, Some(1)), (4, Some(1))] {
+        let world = Hosts::new(nodes, 0);
+        let [first, late] = connected(&world);
+        let run =
+            |it: Client| world.run(it.job("job").every(SECOND).run(async { Ok::<_, ()>(()) }));
+        run(first).unwrap();
+        world.freeze(0, INTERVAL);
+        // until 50 ms before the end of the marks
+        pass(
+            &world,
+            Duration::from_millis(1_450).saturating_sub(world.time()),
+        );
+        without_mark.inspect(|node| world.delete(*node, "job"));
+        let result = run(late);
+        assert!(
+            matches!(
+                result,
+                Ok(JobRun::DoneElsewhere(_))
+                    | Err(RunError::Acquire(AcquireError::MayBeDone { .. }))
+            ),
+            "{nodes} nodes, {without_mark:?}: {result:?}"
+        );
+    }
+}
+
+/// Four hosts start a job of a short interval at the same time, and its first run fails. One node is frozen: from the start, or
+/// only after the hosts have connected. Returns how often the job has succeeded.
+fn successes_with_a_frozen_node(seed: u64, frozen: usize, connected_for: Duration) -> usize {
+    let world = Hosts::new(3, seed);
+    let clients = [(); 4].map(|()| world.builder().build().unwrap());
+    pass(&world, connected_for);
+    world.freeze(frozen, INTERVAL);
+    let failure = Arc::new(Mutex::new(Some("the disk is full")));
+    let hosts = clients.map(|client| {
+        let (clock, failure) = (world.clone(), Arc::clone(&failure));
+        let job = client.job("job").every(Duration::from_secs(1));
+        world.spawn(job.run(async move {
+            clock.sleep(Duration::from_millis(150)).await;
+            failure.lock().unwrap().take().map_or(Ok(()), Err)
+        }))
+    });
+    let runs = hosts.map(|host| world.run(host).unwrap());
+    runs.iter().filter(|it| **it == JobRun::Done(())).count()
+}
+
+#[test]
+fn a_frozen_node_does_not_make_hosts_skip_a_frequent_job() {
+    for connected_for in [Duration::ZERO, Duration::from_secs(1)] {
+        for frozen in 0..3 {
+            let runs = |seed| successes_with_a_frozen_node(seed, frozen, connected_for);
+            assert!(always(|seed| runs(seed) == 1));
+        }
     }
 }
 

@@ -29,20 +29,14 @@ fn setting(name: &str, default: u32) -> u32 {
     env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-fn usual_interval() -> Duration {
-    Duration::from_millis(setting("QUORLOCK_JOB_MS", 1_500).into())
-}
-
 /// Starts a job of 50 ms on each host at each tick, and returns how often it ran at each. `trouble` happens at the tick in the middle.
-fn runs(
-    (ticks, interval): (u32, Duration),
-    options: &[&str],
-    trouble: impl FnOnce(&Fleet),
-) -> Vec<usize> {
+fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
+    let ticks = setting("QUORLOCK_JOB_TICKS", 6);
+    let interval = Duration::from_millis(setting("QUORLOCK_JOB_MS", 1_500).into());
     // `--every` allows for clocks that are half of the interval apart
-    let apart = (usual_interval() / 2).saturating_sub(START);
+    let apart = (interval / 2).saturating_sub(START);
     let (fleet, marks) = (Fleet::start(3), Marks::new());
-    let start = Instant::now() + usual_interval();
+    let start = Instant::now() + interval;
     let sleep_until = |at: Instant| thread::sleep(at.saturating_duration_since(Instant::now()));
     let host = |seed| {
         let mut random = Rng::with_seed(seed);
@@ -90,26 +84,23 @@ fn runs(
 #[test]
 fn a_job_runs_once_a_tick() {
     let _turn = turn::take();
-    let usual = (setting("QUORLOCK_JOB_TICKS", 6), usual_interval());
-    // with a frozen node and a shorter interval, all hosts may skip a run (core/docs/jobs.md)
-    let slow = (usual.0.div_ceil(2), usual.1.max(Duration::from_secs(8)));
-    let once = |name: &str, schedule: (u32, Duration), trouble: fn(&Fleet)| {
-        let every = format!("{}ms", schedule.1.as_millis());
-        let runs = runs(schedule, &["--every", &every], trouble);
+    let every = format!("{}ms", setting("QUORLOCK_JOB_MS", 1_500));
+    let once = |name: &str, trouble: fn(&Fleet)| {
+        let runs = runs(&["--every", &every], trouble);
         let all: usize = runs.iter().sum();
         println!("{name}: {all} runs for {} ticks", runs.len());
         assert!(runs.iter().all(|count| *count == 1), "{name}: {runs:?}");
     };
     thread::scope(|scope| {
-        scope.spawn(|| once("all nodes up", usual, |_| {}));
-        scope.spawn(|| once("one of three nodes frozen", slow, |fleet| fleet[1].pause()));
+        scope.spawn(|| once("all nodes up", |_| {}));
+        scope.spawn(|| once("one of three nodes frozen", |fleet| fleet[1].pause()));
         scope.spawn(|| {
-            once("one of three nodes restarted empty", usual, |fleet| {
+            once("one of three nodes restarted empty", |fleet| {
                 fleet[2].restart_empty();
             });
         });
         // the lock alone ends before the next host asks for it
-        let many = runs(usual, &[], |_| {});
+        let many = runs(&[], |_| {});
         assert!(many.iter().any(|count| *count > 1), "{many:?}");
     });
 }
