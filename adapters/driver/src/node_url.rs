@@ -137,14 +137,20 @@ fn is_list(text: &str) -> bool {
     parts.skip(1).any(|other| other.contains("://"))
 }
 
-/// Whether the text is like `eu=rediss://..` or `rediss:/..`. The scheme would look like a user name, and the client would send the
-/// password without TLS.
+/// Whether the text is like `eu=rediss://..`, `rediss:/..` or `//:password@host`. The scheme would look like a user name, and the
+/// client would send the password without TLS. Or the URL would look like the path of a socket, which errors show.
 fn has_broken_scheme(text: &str) -> bool {
     const ENDINGS: [&str; 5] = ["redis", "rediss", "sentinel", "valkey", "valkeys"];
     let lower = text.to_ascii_lowercase();
     let is_in_text =
         |name| lower.contains(&format!("{name}:/")) || lower.contains(&format!("{name}//"));
-    split_scheme(text) == ("redis", text) && ENDINGS.into_iter().any(is_in_text)
+    let mut words = lower.split(|it: char| !it.is_alphanumeric());
+    let has_tls_user = text.contains('@') && matches!(words.next(), Some("rediss" | "valkeys"));
+    match split_scheme(text) {
+        (_, rest) if rest != text => false,
+        ("unix", _) => text.contains('@') && text.matches([':', '?', '@']).next() == Some(":"),
+        _ => has_tls_user || text.contains("://") || ENDINGS.into_iter().any(is_in_text),
+    }
 }
 
 /// The parts of `[user[:password]@]address[/path][?query]`.
@@ -241,7 +247,7 @@ pub enum UrlFault {
     #[error("these are several nodes: give each of them on its own")]
     List,
     /// The URL names sentinels, but not the primary.
-    #[error("the primary's name is missing: redis+sentinel://HOST/NAME")]
+    #[error("the primary's name is missing: redis+sentinel://HOST/NAME[?sentinel=HOST&..]")]
     NameMissing,
     /// This kind of URL has no such query parameter.
     #[error("unknown parameter `{}`", .0.escape_debug())]
@@ -270,6 +276,9 @@ pub enum UrlFault {
     /// Other text stands before the scheme, or its `://` is not complete.
     #[error("a URL must begin with its scheme and `://`, as in rediss://HOST")]
     SchemeBroken,
+    /// The URL separates its sentinels by commas or white space.
+    #[error("write several sentinels like this: redis+sentinel://A/NAME?sentinel=B&sentinel=C")]
+    SentinelList,
     /// The URL has a user name for the sentinels, but no password.
     #[error("sentinel_user needs a password: add sentinel_password=.. to the query")]
     SentinelPassword,
@@ -336,7 +345,7 @@ fn address(text: &str, default_port: u16, tls: Option<Tls>) -> Result<Address, U
     let in_name = |c: char| c.is_alphanumeric() || "-_.:".contains(c);
     if host.is_empty() {
         Err(UrlFault::HostMissing)
-    } else if host.chars().all(in_name) {
+    } else if host.chars().all(in_name) && !host.starts_with('-') {
         Ok(Address::Tcp { host, port, tls })
     } else {
         Err(UrlFault::Host)
@@ -369,7 +378,9 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
             "db" => database = Some(number(&value)?),
             "user" => username = Some(value),
             "pass" => password = Some(value),
-            _ if password.is_some() => return Err(UrlFault::PasswordAmpersand),
+            _ if password.is_some() && !PARAMETERS.contains(&name) => {
+                return Err(UrlFault::PasswordAmpersand);
+            }
             other => return Err(UrlFault::Parameter(other.to_owned())),
         }
     }
@@ -426,15 +437,21 @@ const SENTINEL_PORT: u16 = 26379;
 
 /// `[user[:password]@]host[:port]/NAME[/db][?sentinel=..]`. User, password and database are those of the primary.
 fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
-    let mut sentinels = vec![address(url.address, SENTINEL_PORT, tls.clone())?];
+    let sentinel = |text: &str| match address(text, SENTINEL_PORT, tls.clone()) {
+        Err(UrlFault::List) => Err(UrlFault::SentinelList),
+        result => result,
+    };
+    let mut sentinels = vec![sentinel(url.address)?];
     let (mut username, mut password) = (None, None);
     for parameter in parameters(url.query) {
         let (name, value) = parameter?;
         match name {
-            "sentinel" => sentinels.push(address(&value, SENTINEL_PORT, tls.clone())?),
+            "sentinel" => sentinels.push(sentinel(&value)?),
             "sentinel_user" => username = Some(value),
             "sentinel_password" => password = Some(value),
-            _ if password.is_some() => return Err(UrlFault::PasswordAmpersand),
+            _ if password.is_some() && !PARAMETERS.contains(&name) => {
+                return Err(UrlFault::PasswordAmpersand);
+            }
             _ => return Err(UrlFault::Parameter(name.to_owned())),
         }
     }
@@ -465,7 +482,13 @@ fn redacted(url: &str) -> String {
     let has_scheme = rest.len() < url.len();
     let (credentials, rest) = match rest.rsplit_once('@') {
         // the path of a socket comes first, and may have an `@`
-        _ if scheme == "unix" && rest.starts_with('/') && !is_list(url) => ("", rest),
+        _ if scheme == "unix"
+            && rest.starts_with('/')
+            && !is_list(url)
+            && !has_broken_scheme(url) =>
+        {
+            ("", rest)
+        }
         Some((before, _)) if before.contains(['?', '&']) && before.contains('=') => ("***", ""),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
@@ -480,10 +503,11 @@ fn redacted(url: &str) -> String {
     } else {
         credentials.to_owned()
     };
-    if let Some(host) = host_before_secret(address) {
-        shown = format!("{shown}{host}:***");
-    } else if rest.contains(['&', '=']) || address.contains("%40") {
+    let is_usual = |it: char| it.is_alphanumeric() || "-_./:[]@${}".contains(it);
+    if !rest.chars().all(is_usual) || path.contains(':') {
         shown.push_str("***");
+    } else if let Some(host) = host_before_secret(address) {
+        shown = format!("{shown}{host}:***");
     } else {
         shown = format!("{shown}{address}{path}");
         if let Some(query) = query {
@@ -497,9 +521,13 @@ fn redacted(url: &str) -> String {
 
 /// The host, if the text behind it can't be a port.
 fn host_before_secret(address: &str) -> Option<&str> {
-    let (host, port) = address.split_once(':')?;
-    let is_address = address.starts_with('[') || address.parse::<Ipv6Addr>().is_ok();
-    (!is_address && (host.is_empty() || !is_number(port))).then_some(host)
+    let is_ip = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    let brackets = address
+        .find(']')
+        .filter(|end| address.get(1..*end).is_some_and(is_ip));
+    let mut colons = address.match_indices(':').map(|(at, _)| at);
+    let (host, port) = address.split_at(colons.find(|at| Some(*at) > brackets)?);
+    (!is_ip(address) && (host.is_empty() || !is_number(port.get(1..)?))).then_some(host)
 }
 
 /// Hides the value of a parameter. Also hides an unknown name, which may be the end of a password that contains `&`.

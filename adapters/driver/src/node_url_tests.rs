@@ -107,7 +107,7 @@ fn credentials_are_decoded() {
         ("redis://:100%@h", None, "100%"),
         ("redis://:100%25@h", None, "100%"),
         ("redis://:a+b==@h", None, "a+b=="),
-        ("u:secret://x@h", Some("u"), "secret://x"),
+        ("redis://u:secret://x@h", Some("u"), "secret://x"),
         ("unix:///s?pass=a+b#?c==", None, "a+b#?c=="),
     ];
     for (text, username, password) in table {
@@ -227,8 +227,52 @@ fn mistyped_separators_do_not_show_the_password() {
         ("redis://h?resp3=secret", "unknown parameter `resp3`"),
         ("redis+sentinel://a/b?sentinel_password:secret==", "unknown"),
         ("redis://secret%40h:1", "a name or an IP address"),
+        ("/u:secret@h:1", "must begin with its scheme"),
+        ("//:secret@h:1", "must begin with its scheme"),
+        ("rediss:u:secret@h", "must begin with its scheme"),
+        ("redis://h -a secret", "several nodes"),
+        ("-a", "a name or an IP address"),
+        ("password=secret:x", "from 1 to 65535"),
+        ("redis://[::1]:1:secret", "from 1 to 65535"),
+        ("redis://h/0#secret", "must be a number"),
     ]);
     "unix:///run/bypass=1/a.sock".parse::<NodeUrl>().unwrap();
+}
+
+/// Each text that differs from `url` by one typo: a character is missing, or a punctuation mark is added or replaces one.
+fn typos(url: &str) -> impl Iterator<Item = String> {
+    url.char_indices().flat_map(|(at, _)| {
+        let (before, rest) = url.split_at(at);
+        let (_, after) = rest.split_at(1);
+        (' '..='~')
+            .filter(|it| !it.is_alphanumeric())
+            .flat_map(move |it| [rest, after].map(|end| format!("{before}{it}{end}")))
+            .chain([format!("{before}{after}")])
+    })
+}
+
+#[test]
+#[cfg(feature = "tls")]
+fn no_typo_shows_the_password_or_sends_it_without_tls() {
+    let is_harmful = |text: &String| match text.parse::<NodeUrl>() {
+        Ok(NodeUrl { config, .. }) => {
+            let asks_for_tls =
+                !matches!(split_scheme(text), ("redis" | "redis+sentinel", rest) if rest != text);
+            config.name.contains("secret") || asks_for_tls && !config.tls
+        }
+        Err(error) => format!("{error} {error:?}").contains("secret"),
+    };
+    let urls = [
+        "rediss://user:secret@host:1/2",
+        "rediss://:secret@[::1]",
+        "rediss+sentinel://:secret@a/orders?sentinel=b&sentinel_password=secret",
+    ];
+    let harmful: Vec<_> = urls
+        .into_iter()
+        .flat_map(typos)
+        .filter(is_harmful)
+        .collect();
+    assert!(harmful.is_empty(), "{}: {harmful:#?}", harmful.len());
 }
 
 /// Each URL has an error with these words, and without the word `secret`.
@@ -264,9 +308,10 @@ fn secrets_are_hidden_and_the_rest_is_kept() {
         ("redis://user:pass", "redis://user:***"),
         ("redis://:12", "redis://:***"),
         ("a:b://c@h", "***@h"),
+        ("redis://${HOST}:1", "redis://${HOST}:1"),
         ("fe80::ab", "fe80::ab"),
         ("[::1]:7", "[::1]:7"),
-        ("a\u{1b}[2J", "a\\u{1b}[2J"),
+        ("a\u{1b}[2J", "***"),
         ("", ""),
     ];
     for (url, shown) in table {
@@ -328,6 +373,15 @@ fn what_is_wrong_is_named() {
             "redis+sentinel://a/orders?sentinel_user=eve",
             "add sentinel_password=",
         ),
+        (
+            "redis+sentinel://a/orders?sentinel_password=x&db=1",
+            "unknown parameter `db`",
+        ),
+        ("redis+sentinel://a:1,b:2/orders", "?sentinel=B&sentinel=C"),
+        (
+            "redis+sentinel://a/orders?sentinel=b,c",
+            "?sentinel=B&sentinel=C",
+        ),
         ("a:1,b:2", "several nodes"),
         ("redis://a:1 redis://b:2/3", "several nodes"),
         (
@@ -361,7 +415,9 @@ fn a_url_never_becomes_a_user_name_or_a_password() {
     for text in [
         "redis:6379",
         "redis/2",
+        "/run//redis@6379/r.sock?pass=a:b@c",
         "redis:s3cret@a",
+        "redisson:/s3cret@a",
         "redis://:a;b,c@a",
     ] {
         text.parse::<NodeUrl>().unwrap();
