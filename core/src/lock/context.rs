@@ -159,12 +159,18 @@ impl Context {
         self.retarget_releases();
     }
 
-    /// Tells the caller if a node of a quorum begins or stops to refuse locks. The results of requests do not show that, as long as
-    /// the other nodes grant them.
+    /// Tells the caller if a node starts or stops refusing locks. No request fails while other nodes grant its lock, or while it
+    /// still waits.
     pub(crate) fn watch_refusals(&mut self, node: NodeId, error: Option<&ServerError>) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
-        let is_vote = error.is_none_or(|it| it.kind() != ErrorKind::NoScript);
-        if has_other_voters && is_vote && self.nodes.note_vote(self.now, node, error) {
+        let counts = |error: &ServerError| match error.kind() {
+            ErrorKind::NoScript => false,
+            // without other voters, the request fails and reports this error
+            ErrorKind::Permanent => has_other_voters,
+            // this answer is normal while a slot moves
+            ErrorKind::Transient => !error.message().starts_with("TRYAGAIN"),
+        };
+        if error.is_none_or(counts) && self.nodes.note_vote(self.now, node, error) {
             let problem = self.nodes.problem(node, self.now);
             let warning = self.nodes.warning(&self.config, node);
             self.emit(Event::Node(NodeChange {

@@ -3,7 +3,7 @@
 use quorlock_core::{
     AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
     Ttl, Wait,
-    event::{AcquireFailure, Verdict},
+    event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
 
@@ -1238,6 +1238,21 @@ fn a_round_that_the_node_has_not_executed_needs_no_release() {
         let scripts = scripts_refused_with(&mut world, error, 10);
         // 100 to 200 ms between two rounds
         assert!((4..=10).contains(&scripts), "{error}: {scripts} scripts");
+    }
+}
+
+#[test]
+fn a_full_primary_has_a_warning_but_one_with_a_moving_slot_has_none() {
+    for (error, warnings) in [("OOM", 1), ("TRYAGAIN", 0)] {
+        let mut world = World::fair_halves();
+        world.acquire("foo", Wait::Forever);
+        world.sent("b");
+        world.receive("b", &format!("-{error}\r\n"));
+        let refuses = |node: &_| matches!(world.client.warning(*node), Some(Warning::Refuses(_)));
+        assert_eq!(
+            world.client.nodes().iter().filter(refuses).count(),
+            warnings
+        );
     }
 }
 

@@ -208,7 +208,7 @@ fn after_an_unknown_error_a_missing_key_is_no_loss() {
         let lock = world.hold();
         let mark = world.finish(lock);
         world.answer(0, &mark, failed(error));
-        world.run_to(100);
+        run_to(&mut world, 100);
         let again = world.command(Operation::HandOver);
         world.answer(0, &again, both(held(TTL), Said::Done));
         assert_eq!(released(world.event()).verdict, verdict, "{error}");

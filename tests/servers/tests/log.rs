@@ -74,6 +74,17 @@ fn a_node_that_refuses_all_locks_is_reported_once() {
     );
 }
 
+/// A call without a deadline never fails, so nothing else would say why it waits.
+#[test]
+fn a_single_node_that_refuses_all_locks_is_reported_too() {
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    let client = logging_client(&fleet);
+    block_on(client.lock("key").acquire_within(Duration::from_secs(1))).unwrap_err();
+    let warning = client.nodes().remove(0).warning;
+    assert!(matches!(warning, Some(Warning::Refuses(_))), "{warning:?}");
+}
+
 #[test]
 fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
     let fleet = Fleet::start(1);
