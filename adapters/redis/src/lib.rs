@@ -63,6 +63,7 @@ pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, InfoDict, RedisResult, from_redis_value};
 use tokio::runtime::Handle;
+use tokio::task;
 
 /// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. After a
 /// timeout, the client sends all open releases again. Without this limit, they would time out again and again, and so would
@@ -109,17 +110,23 @@ fn runtime() -> io::Result<TokioRuntime> {
 
 /// The URL without options, and without TLS. It only serves as a name, so it must not need the feature `tls`.
 fn plain_url(url: &str) -> String {
+    let socket = redis::parse_redis_url(url).filter(|it| it.scheme().ends_with("unix"));
+    if let Some(socket) = socket {
+        return format!("unix://{}", socket.path());
+    }
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
     };
+    // redis-rs accepts a user without a password
+    let user = rest
+        .split_once('@')
+        .filter(|(it, _)| !it.contains([':', '?', '&']));
+    let rest = user.map_or(rest, |it| it.1);
     // an `@` may be the end of a password, which may contain `?` and `#`
     let options = rest.find(['?', '#']).map(|at| rest.split_at(at));
     let rest = options
         .filter(|(_, it)| !it.contains('@'))
         .map_or(rest, |it| it.0);
-    if scheme.ends_with("+unix") {
-        return format!("unix://{rest}");
-    }
     let scheme = scheme.replace("rediss", "redis");
     format!("{}://{rest}", scheme.replace("valkeys", "valkey"))
 }
@@ -178,6 +185,7 @@ pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
         uptime: Arc::default(),
         client_id: None,
         tokio: Handle::current(),
+        reader: None,
     })
 }
 
@@ -196,8 +204,10 @@ struct Commands<C> {
     uptime: Arc<Mutex<Option<Uptime>>>,
     /// The id of the connection on the server. Set from the first `WAIT` on, which is part of the handshake.
     client_id: Option<Arc<OnceLock<i64>>>,
-    /// Needed because a guard may be dropped on any thread, which then writes its release.
+    /// The runtime in which redis-rs connects again, and sets its timers.
     tokio: Handle,
+    /// The client's task, which does all reads. `None` before the first read, and if it is not a task of tokio.
+    reader: Option<task::Id>,
 }
 
 impl<C: Connection> Commands<C> {
@@ -292,6 +302,7 @@ impl<C: Connection> Commands<C> {
 
 impl<C: Connection> Stream for Commands<C> {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        self.reader = task::try_id();
         if self.receive(cx)? {
             return Poll::Ready((&mut self.answers).reader().read(buffer));
         }
@@ -299,8 +310,11 @@ impl<C: Connection> Stream for Commands<C> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // A guard in a thread-local value is dropped at the end of its thread, where `enter` may panic. Then the client's task writes.
-        if Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed()) {
+        // Callers leave their writes to the client's task. A caller may have used up its tokio budget. Or it may wake the task of
+        // the connection and then block: tokio would keep that task for the blocked worker.
+        let is_caller = self.reader.is_some() && self.reader != task::try_id();
+        // A guard in a thread-local value is dropped at the end of its thread, where `enter` may panic.
+        if is_caller || Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed()) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -222,6 +222,9 @@ fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
         ("valkeys://host:7000?protocol=resp3", "host:7000"),
         ("redis+unix:///run/a.sock?db=1&pass=secret", "/run/a.sock"),
         ("unix:///run/a.sock?protocol=resp3", "/run/a.sock"),
+        ("redis://user@host", "host:6379"),
+        ("unix://localhost/run/a.sock", "/run/a.sock"),
+        ("unix:/run/a.sock?pass=se@cret", "/run/a.sock"),
         ("valkey+unix:///run/a.sock", "/run/a.sock"),
     ] {
         let mut errors = VecDeque::new();

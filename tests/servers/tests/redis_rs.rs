@@ -10,11 +10,13 @@ use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::Instant;
 
+use futures_lite::future::block_on;
 use quorlock_redis::{
-    AcquireError, Guard, LostCause, Replication, RestartCheck, Runtime, Stream, Task, Timer,
-    Timing, TokioRuntime, Verdict,
+    AcquireError, Client, Guard, LostCause, Replication, RestartCheck, Runtime, Stream, Task,
+    Timer, Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background, wait_until};
@@ -209,6 +211,55 @@ fn pings_show_a_restart_before_the_release_does() {
     });
 }
 
+/// Runs blocking work in a task of the connection's runtime. The other workers of that runtime are free.
+fn block_a_task(work: fn(&Client)) {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(3).enable_all().build().unwrap();
+    let redis = redis::Client::open(server.url()).unwrap();
+    let connection = runtime.block_on(redis.get_connection_manager()).unwrap();
+    let client = quorlock_redis::builder([("node", connection)])
+        .unwrap()
+        .build()
+        .unwrap();
+    let task = runtime.spawn(async move { work(&client) });
+    wait_until("the end of the work", || {
+        // makes another worker poll the sockets
+        runtime.spawn(async {});
+        task.is_finished()
+    });
+    runtime.block_on(task).unwrap();
+}
+
+/// If the blocked task woke the task of the connection, tokio would keep that one for the same worker.
+#[test]
+fn a_task_that_drops_a_guard_and_then_blocks_keeps_its_other_lock() {
+    block_a_task(|client| {
+        let lease = Duration::from_millis(1_500);
+        let acquire = |key| block_on(client.lock(key).ttl(lease).acquire());
+        let [kept, dropped] = thread::scope(|scope| {
+            let guards = scope.spawn(|| ["a", "b"].map(|key| acquire(key).unwrap()));
+            guards.join().unwrap()
+        });
+        // until the client's task sleeps
+        thread::sleep(Duration::from_millis(50));
+        drop(dropped);
+        thread::sleep(lease);
+        assert!(kept.is_held());
+    });
+}
+
+/// tokio gives a task a budget of 128 operations until it yields.
+#[test]
+fn a_task_that_never_yields_gets_many_locks() {
+    block_a_task(|client| {
+        for _ in 0..200 {
+            let guard = block_on(client.lock("key").try_acquire()).unwrap();
+            assert_eq!(block_on(guard.release()).verdict, Verdict::Verified);
+        }
+    });
+}
+
 #[test]
 fn a_user_who_may_not_ping_gets_a_lock() {
     let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
@@ -245,7 +296,7 @@ fn a_guard_may_live_in_a_thread_local_value() {
         HELD.take();
         HELD.set(tokio.block_on(request.acquire()).ok());
     };
-    std::thread::spawn(hold).join().unwrap();
+    thread::spawn(hold).join().unwrap();
     wait_until("the release", || keys(&server).is_empty());
     assert_eq!(client.metrics().acquired, 1);
 }
