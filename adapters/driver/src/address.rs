@@ -2,6 +2,8 @@
 
 use core::fmt;
 use core::net::SocketAddr;
+use core::sync::atomic::{AtomicUsize, Ordering};
+use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
@@ -83,12 +85,50 @@ pub(crate) async fn connect(
         }
     };
     on_step("the name server did not answer in time");
-    let addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
+    let mut addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
     on_step(TOO_LONG);
-    let stream = race(&**runtime, addresses).await?;
+    let failures = lookups.failures(address);
+    if let Some(count @ 1..) = failures.as_ref().map(|it| it.load(Ordering::Relaxed)) {
+        // sorted, because the name server may rotate them too
+        addresses.sort_unstable();
+        let first = count % addresses.len().max(1);
+        addresses.rotate_left(first);
+    }
+    let mut stream = race(&**runtime, addresses).await?;
+    if failures.is_some() {
+        stream = Box::new(CountedStream { stream, failures });
+    }
     match tls {
         Some(tls) => tls.secure(&**runtime, stream, host, on_step).await,
         None => Ok(stream),
+    }
+}
+
+/// A stream that counts as a failure if it ends before the server has sent anything.
+struct CountedStream {
+    stream: Box<dyn Stream>,
+    /// `None` after the first bytes.
+    failures: Option<Arc<AtomicUsize>>,
+}
+
+impl Stream for CountedStream {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let read = self.stream.poll_read(cx, buffer);
+        self.failures
+            .take_if(|_| matches!(read, Poll::Ready(Ok(1..))));
+        read
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.stream.poll_write(cx, bytes)
+    }
+}
+
+impl Drop for CountedStream {
+    fn drop(&mut self) {
+        if let Some(failures) = &self.failures {
+            failures.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -98,7 +138,11 @@ const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 /// The open lookups for a node and its sentinels. A lookup outlives an attempt to connect, so that the next attempt gets its
 /// result. If the first name server is down, each lookup takes as long as a whole attempt may.
 #[derive(Clone, Default)]
-pub(crate) struct Lookups(Arc<Mutex<BTreeMap<(String, u16), Lookup>>>);
+pub(crate) struct Lookups {
+    open: Arc<Mutex<BTreeMap<(String, u16), Lookup>>>,
+    /// Names for which any server will do, and how many connections to each got no answer.
+    failures: Vec<(Address, Arc<AtomicUsize>)>,
+}
 
 struct Lookup {
     began: Instant,
@@ -106,6 +150,23 @@ struct Lookup {
 }
 
 impl Lookups {
+    /// Each of these names may stand for several servers, and any of them will do. A frozen server still accepts connections. So
+    /// after a connection without an answer, the next attempt begins with the next address of the name.
+    pub(crate) fn rotating(names: &[Address]) -> Self {
+        Self {
+            open: Arc::default(),
+            failures: names
+                .iter()
+                .map(|it| (it.clone(), Arc::default()))
+                .collect(),
+        }
+    }
+
+    fn failures(&self, name: &Address) -> Option<Arc<AtomicUsize>> {
+        let (_, failures) = self.failures.iter().find(|(it, _)| it == name)?;
+        Some(Arc::clone(failures))
+    }
+
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.
     async fn resolve(
         &self,
@@ -120,13 +181,13 @@ impl Lookups {
             Lookup { began: now, result }
         };
         let result = {
-            let mut open = locked(&self.0);
+            let mut open = locked(&self.open);
             open.retain(|_, lookup| now <= lookup.began + LONGEST_LOOKUP);
             let lookup = open.entry(name.clone()).or_insert_with_key(start);
             lookup.result.clone()
         };
         let result = result.await;
-        locked(&self.0).remove(&name);
+        locked(&self.open).remove(&name);
         result.map_err(|error| io::Error::new(error.kind(), error))
     }
 }

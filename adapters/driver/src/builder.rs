@@ -260,7 +260,7 @@ impl Builder {
         let largest_reply = config.decode_limits().frame;
         let connections = self.nodes.iter();
         let connections =
-            connections.map(|node| Transport::new(node.target().clone(), largest_reply));
+            connections.map(|node| Transport::new(node.target().clone(), false, largest_reply));
         let connections = connections.collect();
         config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
         config.cluster = cluster_of(&self.seeds)?;

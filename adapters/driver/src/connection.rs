@@ -1,9 +1,9 @@
 //! The connection to one node: its socket and its buffers.
 
 use core::future::poll_fn;
-use core::mem;
 use core::task::{Context, Poll};
 use core::time::Duration;
+use core::{mem, slice};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -112,12 +112,19 @@ pub(crate) struct TransportEvents {
 }
 
 impl Transport {
-    pub(crate) fn new(target: Target, largest_reply: usize) -> Self {
+    pub(crate) fn new(target: Target, in_cluster: bool, largest_reply: usize) -> Self {
+        let lookups = match &target {
+            // each server of a cluster redirects to the right one
+            Target::Fixed(name) if in_cluster => Lookups::rotating(slice::from_ref(name)),
+            // another server would not know the locks of this node
+            Target::Fixed(_) => Lookups::default(),
+            Target::Watched(it) => Lookups::rotating(&it.sentinels),
+        };
         Self {
             conn: None,
             target,
             newest: NewestPrimary::default(),
-            lookups: Lookups::default(),
+            lookups,
             state: SocketState::Down,
             moved: None,
             probing: None,

@@ -34,7 +34,7 @@ impl Stream for Script {
 
 fn connection(script: Script) -> Transport {
     let place = Target::Fixed(Address::Unix("/s".into()));
-    let mut connection = Transport::new(place, 0);
+    let mut connection = Transport::new(place, false, 0);
     connection.state = SocketState::Up(Box::new(script));
     connection.output.extend_from_slice(b"request");
     connection.wake();

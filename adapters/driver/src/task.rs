@@ -432,8 +432,8 @@ fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address, large
     let target = Target::Fixed(address);
     match connections.get_mut(node.index()) {
         Some(connection) if *connection.target() == target => {}
-        Some(connection) => *connection = Transport::new(target, largest_reply),
-        None => connections.push(Transport::new(target, largest_reply)),
+        Some(connection) => *connection = Transport::new(target, true, largest_reply),
+        None => connections.push(Transport::new(target, true, largest_reply)),
     }
 }
 

@@ -199,15 +199,18 @@ fn a_large_map_of_slots_is_no_flood() {
     wait_until("the map", || client.voters(b"b").is_some());
 }
 
-/// Looks names up as slowly as a host does whose first name server is down.
+/// Each lookup takes this long. The name `many` has these addresses.
 #[derive(Debug)]
-struct SlowNames(TokioRuntime, Duration);
+struct Names(TokioRuntime, Duration, Vec<SocketAddr>);
 
 #[async_trait::async_trait]
-impl Runtime for SlowNames {
+impl Runtime for Names {
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         self.timer(self.now() + self.1).await;
-        self.0.resolve(host, port).await
+        match host {
+            "many" => Ok(self.2.clone()),
+            _ => self.0.resolve(host, port).await,
+        }
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -223,9 +226,42 @@ impl Runtime for SlowNames {
     }
 }
 
-fn with_slow_names(lookup: Duration) -> Builder {
-    let names = SlowNames(TokioRuntime::on_own_thread().unwrap(), lookup);
+fn with_names(lookup: Duration, many: &[SocketAddr]) -> Builder {
+    let names = Names(
+        TokioRuntime::on_own_thread().unwrap(),
+        lookup,
+        many.to_vec(),
+    );
     Builder::new(|| Ok(Arc::new(names))).restart_check(RestartCheck::Off)
+}
+
+/// The kernel accepts connections for a frozen server. A single node keeps its address, because other clients may have locks there.
+#[test]
+fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = Server::start(&Options::new());
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", server.port());
+    let sentinel = Server::start_young(&Options::new().into_sentinel().with_line(monitor));
+    let options = Options::new().with_line("cluster-enabled yes");
+    let seed = Server::start(&options.with_line("cluster-announce-ip 127.0.0.1"));
+    Connection::to(&seed).order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    let builder = |healthy: &Server| {
+        let addresses = [frozen.local_addr().unwrap(), healthy.address()];
+        with_names(Duration::ZERO, &addresses).timing(Timing {
+            connect_timeout: Duration::from_millis(700),
+            ..Timing::DEFAULT
+        })
+    };
+    let [single, cluster, watched] = [
+        builder(&server).nodes(["many"]),
+        builder(&seed).cluster(["many"]),
+        builder(&sentinel).nodes(["redis+sentinel://many/orders"]),
+    ]
+    .map(|builder| builder.unwrap().build().unwrap());
+    for client in [cluster, watched] {
+        drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
+    }
+    block_on(single.ready(Duration::from_secs(1))).unwrap_err();
 }
 
 /// By default, both the client and glibc wait for 5 s.
@@ -236,7 +272,7 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
         connect_timeout: Duration::from_millis(300),
         ..Timing::DEFAULT
     };
-    let builder = with_slow_names(Duration::from_secs(1));
+    let builder = with_names(Duration::from_secs(1), &[]);
     let client = builder.timing(timing).nodes([server.url()]).unwrap();
     block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
 }
@@ -245,7 +281,7 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
 fn the_error_names_the_step_in_which_an_attempt_to_connect_has_timed_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = listener.local_addr().unwrap();
-    let slow_names = with_slow_names(Duration::from_hours(1));
+    let slow_names = with_names(Duration::from_hours(1), &[]);
     let slow_login = builder().logins(pending);
     let timing = Timing {
         connect_timeout: Duration::from_millis(500),
@@ -280,7 +316,7 @@ fn a_lookup_may_take_longer_than_the_wait_for_a_sentinel() {
     let server = Server::start(&Options::new());
     let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", server.port());
     let sentinel = Server::start_young(&Options::new().into_sentinel().with_line(monitor));
-    let builder = with_slow_names(Duration::from_millis(5_100));
+    let builder = with_names(Duration::from_millis(5_100), &[]);
     let url = format!("redis+sentinel://{}/orders", sentinel.address());
     let client = builder.nodes([url]).unwrap().build().unwrap();
     block_on(client.ready(PATIENCE)).unwrap();
