@@ -66,8 +66,8 @@ pub enum TlsError {
     /// A file can't be read.
     #[error("{} can't be read: {}", .0.display(), .1)]
     File(PathBuf, io::Error),
-    /// The text has no private key in PEM format.
-    #[error("no private key in PEM format: {0}")]
+    /// The text has no private key in PEM format, or the key is encrypted.
+    #[error("no private key in PEM format without a passphrase: {0}")]
     Key(pem::Error),
     /// A section of the PEM text does not begin or end on a line of its own. The error of the parser is left out, because it
     /// may quote a whole private key.
@@ -276,10 +276,16 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
-    if path.to_string_lossy().contains("-----BEGIN ") {
-        return Err(TlsError::TextForFile);
-    }
-    fs::read(path).map_err(|error| TlsError::File(path.clone(), error))
+    fs::read(path).map_err(|error| {
+        // errors show the path, which may be a key: PEM text, or base64 of at least 48 bytes
+        let text = path.to_string_lossy();
+        let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"+/= \r\n".contains(&it);
+        let is_base64 = text.len() >= 64 && path.is_relative() && text.bytes().all(is_allowed);
+        if is_base64 || text.contains("-----BEGIN ") {
+            return TlsError::TextForFile;
+        }
+        TlsError::File(path.clone(), error)
+    })
 }
 
 /// Wraps an error of the PEM parser, unless it quotes the text.
@@ -326,13 +332,23 @@ fn explained(error: io::Error) -> io::Error {
         return error;
     };
     let words = match cause {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+        Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => {
             "the authority that signed its certificate is unknown: give the certificate of that \
              authority (CA)"
         }
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => "its certificate has expired",
+        Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            presented, ..
+        }) if presented.is_empty() => {
+            "its certificate has no subjectAltName: make a new one, because the common name does not count"
+        }
+        Error::InvalidCertificate(CertificateError::Other(_)) => {
+            "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE"
+        }
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
@@ -345,9 +361,15 @@ fn explained(error: io::Error) -> io::Error {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it needs a client certificate: give one with its key"
         }
-        Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::BadCertificate) => {
-            "it does not accept the client certificate"
+        Error::AlertReceived(AlertDescription::HandshakeFailure) => {
+            "it may need a client certificate. If not, quorlock does not support its ciphers or its key"
         }
+        Error::AlertReceived(
+            AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::UnknownCA
+            | AlertDescription::UnsupportedCertificate,
+        ) => "it does not accept the client certificate",
         _ => return error,
     };
     io::Error::other(format!(
@@ -482,6 +504,19 @@ mod tests {
                 assert!(shown.contains("line breaks"), "{shown}");
                 assert!(!shown.contains(&as_numbers) && !shown.contains("secret"));
             }
+        }
+    }
+
+    /// Kubernetes stores the PEM text in base64. Some other stores keep only the lines between BEGIN and END.
+    #[test]
+    fn errors_do_not_show_a_key_in_place_of_a_path() {
+        for (start, lines) in [
+            ("-----BEGIN PRIVATE KEY-----", 1),
+            ("LS0tLS1CRUdJTiBQ", 8),
+            ("MC4CAQAwBQYDK2Vw", 6),
+        ] {
+            let error = read(&format!("{start}{}", "secret/+".repeat(lines)).into());
+            assert!(matches!(error, Err(TlsError::TextForFile)), "{error:?}");
         }
     }
 

@@ -381,7 +381,7 @@ impl<T> Session<T> {
     fn explain_timeout(&self) -> &'static str {
         if self.has_answered() {
             "the handshake took too long: the server may be slow or far away, or its writes may be paused"
-        } else if self.was_ready {
+        } else if self.was_ready || self.config.tls {
             "it did not answer in time"
         } else {
             "it did not answer in time: does Redis or Valkey listen there, and without TLS?"

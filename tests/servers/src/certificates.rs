@@ -16,11 +16,17 @@ pub struct Certificates {
     directory: TempDir,
 }
 
-/// A mistake in the certificate of a server.
+/// A mistake in the server's certificate, or in the client's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
+    /// It is for an authority, as those of `openssl req -x509` are.
+    Authority,
+    /// The client's certificate has expired.
+    ClientExpired,
     /// It has expired.
     Expired,
+    /// It has no subjectAltName.
+    NoName,
     /// It is for another host.
     OtherName,
 }
@@ -50,8 +56,15 @@ impl Certificates {
             let mut parameters = CertificateParams::new([name.to_owned()]).expect("a name");
             let subject = &mut parameters.distinguished_name;
             subject.push(DnType::CommonName, who);
-            if flaw == Some(Flaw::Expired) && who == "server" {
-                parameters.not_after = date_time_ymd(2020, 1, 1);
+            match (who, flaw) {
+                ("server", Some(Flaw::Expired)) | ("client", Some(Flaw::ClientExpired)) => {
+                    parameters.not_after = date_time_ymd(2020, 1, 1);
+                }
+                ("server", Some(Flaw::Authority)) => {
+                    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+                }
+                ("server", Some(Flaw::NoName)) => parameters.subject_alt_names.clear(),
+                _ => {}
             }
             let key = KeyPair::generate().expect("a key");
             let certificate = parameters.signed_by(&key, &authority).expect("a signature");

@@ -24,6 +24,7 @@ use futures_rustls::rustls::server::WebPkiClientVerifier;
 use futures_rustls::rustls::{RootCertStore, ServerConfig};
 use quorlock_driver::{Backoff, Builder, Client, Timing, Tls, Verdict};
 use quorlock_tests::certificates::{Certificates, Flaw};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::ports;
@@ -256,10 +257,13 @@ fn the_cost_of_encryption() {
     assert!(without < 2.3 && with < 6.5);
 }
 
-/// The problem that a client reports if it can't connect.
-fn complaint(url: &str, tls: Tls) -> String {
+/// A client can't connect, and reports a problem with these words.
+fn assert_complaint(url: &str, tls: Tls, words: &str) {
     let client = build(quorlock_tokio::builder(), url, tls);
-    block_on(client.ready(SOON)).unwrap_err().to_string()
+    wait_until(words, || {
+        let problem = client.nodes().remove(0).problem;
+        problem.is_some_and(|it| it.to_string().contains(words))
+    });
 }
 
 #[test]
@@ -268,34 +272,54 @@ fn each_wrong_setting_is_named() {
     let server = start(&good.secure(Options::new(), port));
     let url = format!("rediss://127.0.0.1:{port}");
     let anonymous = || Tls::new().ca(&good.read("ca.pem")).unwrap();
-    let (expired, misnamed) = (
-        Certificates::new(Some(Flaw::Expired)),
-        Certificates::new(Some(Flaw::OtherName)),
-    );
-    let flawed = |certificates: &Certificates| {
-        let port = ports::free();
-        let server = start(&certificates.secure(Options::new(), port));
-        let url = format!("rediss://127.0.0.1:{port}");
-        (complaint(&url, settings(certificates)), server)
-    };
+    let renewed = Certificates::new(None);
+    let old_port = ports::free();
+    let _old = start(&good.secure(Options::new().with_line("tls-protocols TLSv1.2"), old_port));
     let table = [
-        (complaint(&url, Tls::new()), "certificate is unknown"),
-        (complaint(&url, anonymous()), "needs a client certificate"),
-        (flawed(&expired).0, "has expired"),
-        (flawed(&misnamed).0, "for another name"),
+        (url.clone(), Tls::new(), "certificate is unknown"),
+        (url.clone(), settings(&renewed), "certificate is unknown"),
+        (url, anonymous(), "needs a client certificate"),
         (
-            complaint(&format!("redis://127.0.0.1:{port}"), anonymous()),
+            format!("rediss://127.0.0.1:{old_port}"),
+            anonymous(),
+            "may need a client certificate",
+        ),
+        (
+            format!("redis://127.0.0.1:{port}"),
+            anonymous(),
             "write rediss://",
         ),
         (
-            complaint(&format!("rediss://{}", server.address()), anonymous()),
+            format!("rediss://{}", server.address()),
+            anonymous(),
             "use redis://",
         ),
     ];
-    for (said, expected) in table {
-        println!("{said}");
-        assert!(said.contains(expected), "{said}");
-    }
+    let flaws = [
+        (Flaw::Authority, "without CA:TRUE"),
+        (
+            Flaw::ClientExpired,
+            "does not accept the client certificate",
+        ),
+        (Flaw::Expired, "its certificate has expired"),
+        (Flaw::NoName, "has no subjectAltName"),
+        (Flaw::OtherName, "for another name"),
+    ];
+    thread::scope(|scope| {
+        for (url, tls, words) in table {
+            scope.spawn(move || assert_complaint(&url, tls, words));
+        }
+        for (flaw, words) in flaws {
+            let (certificates, port) = (Certificates::new(Some(flaw)), ports::free());
+            let _server = start(&certificates.secure(Options::new(), port));
+            assert_complaint(
+                &format!("rediss://127.0.0.1:{port}"),
+                settings(&certificates),
+                words,
+            );
+        }
+    });
+    let misnamed = Certificates::new(Some(Flaw::OtherName));
     let port = ports::free();
     let _server = start(&misnamed.secure(Options::new(), port));
     let tls = settings(&misnamed).server_name("redis.example").unwrap();
@@ -379,8 +403,7 @@ fn a_primary_is_found_through_sentinels_over_tls() {
         ] {
             let tls = settings(&certificates);
             scope.spawn(move || {
-                let said = complaint(&wrong, tls);
-                assert!(said.contains(advice), "{said}");
+                assert_complaint(&wrong, tls, advice);
             });
         }
     });
