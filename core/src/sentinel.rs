@@ -247,22 +247,18 @@ fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelEr
 }
 
 fn items(reply: Value<'_>) -> Result<quorlock_resp::Items<'_>, SentinelError> {
-    if let Value::Error(line) = reply {
-        return Err(SentinelError::Refused(ServerError::new(line)));
-    }
-    if let Value::Array(items) = reply {
-        Ok(items)
-    } else {
-        Err(SentinelError::Unexpected)
+    // a server that is no sentinel does not know the command
+    match reply
+        .as_error()
+        .filter(|it| !it.starts_with(b"ERR unknown command"))
+    {
+        Some(line) => Err(SentinelError::Refused(ServerError::new(line))),
+        None => reply.as_items().ok_or(SentinelError::Unexpected),
     }
 }
 
 fn text(value: Value<'_>) -> Option<&str> {
-    if let Value::Bulk(text) = value {
-        core::str::from_utf8(text).ok()
-    } else {
-        None
-    }
+    core::str::from_utf8(value.as_bytes()?).ok()
 }
 
 fn endpoint(host: Option<&str>, port: Option<&str>) -> Option<Endpoint> {
@@ -402,6 +398,10 @@ mod tests {
             ("*-1\r\n", unknown),
             ("-NOAUTH no password\r\n", refused),
             ("+OK\r\n", SentinelError::Unexpected),
+            (
+                "-ERR unknown command 'SENTINEL'\r\n",
+                SentinelError::Unexpected,
+            ),
             ("*1\r\n$1\r\nh\r\n", SentinelError::Unexpected),
             ("*2\r\n$0\r\n\r\n$1\r\n1\r\n", SentinelError::Unexpected),
             ("*2\r\n$1\r\nh\r\n$1\r\n0\r\n", SentinelError::Unexpected),
