@@ -152,7 +152,8 @@ fn run(
     if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
         return Err(Failure::NO_AUTH);
     }
-    if call.node.config.forbidden.iter().any(|it| it == name) {
+    let is_meant = |it: &String| it == name || name.split('|').next() == Some(it);
+    if call.node.config.forbidden.iter().any(is_meant) {
         return Err(Failure::forbidden(name));
     }
     server::admit(call, name, arguments)?;

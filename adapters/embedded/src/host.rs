@@ -160,8 +160,9 @@ impl Node {
     /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
-        let replicas = self.config.replicas;
-        self.replication = ReplicaProgress::lagging(replicas.into());
+        if let ReplicaProgress::InSync(replicas) = self.replication {
+            self.replication = ReplicaProgress::lagging(replicas.into());
+        }
     }
 
     /// The position of the last change. It moves only if replicas lag.

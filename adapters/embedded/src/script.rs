@@ -403,13 +403,12 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
         let holder = mget(run, lock)?;
         codes.push(compare(holder.as_ref(), run.text(place + 1)?));
     }
-    let released = |place: &usize| codes.get(*place) == Some(&1);
-    let released: Vec<usize> = (0..locks.len()).filter(released).collect();
-    for place in &released {
-        run.redis(&[b"DEL", run.key(place + 1)?])?;
+    let released = (1..).zip(&codes).filter(|(_, code)| **code == 1);
+    for (number, _) in released.clone() {
+        run.redis(&[b"DEL", run.key(number)?])?;
     }
-    for place in released {
-        run.publish(locks.len() + place + 1, 2 * locks.len() + 1, b"free");
+    for (number, _) in released {
+        run.publish(locks.len() + number, 2 * locks.len() + 1, b"free");
     }
     if codes.iter().all(|code| *code == 1) {
         return Ok(Response::Integer(1));

@@ -141,7 +141,7 @@ fn a_password_is_asked_for_before_anything_is_done() {
 #[test]
 fn a_forbidden_command_is_refused_also_in_a_script() {
     let config = ServerConfig {
-        forbidden: vec!["client|kill".to_owned(), "set".to_owned()],
+        forbidden: ["client|kill", "cluster", "set"].map(str::to_owned).into(),
         ..ServerConfig::default()
     };
     let node = MemoryNode::new(config, NOW);
@@ -151,6 +151,7 @@ fn a_forbidden_command_is_refused_also_in_a_script() {
         b"-NOPERM this user has no permissions to run the 'client|kill' command\r\n"
     );
     assert!(reply(&mut connection, &[b"CLIENT", b"ID"]).starts_with(b":"));
+    assert!(reply(&mut connection, &[b"CLUSTER", b"SLOTS"]).starts_with(b"-NOPERM"));
     assert!(acquire(&mut connection, b"me").starts_with(b"-NOPERM"));
 }
 

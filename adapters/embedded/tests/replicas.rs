@@ -255,3 +255,13 @@ fn a_restart_begins_with_replicas_that_have_heard_nothing() {
         assert_eq!(peer.send(&mut node, NOW, &[SET, WAIT]).0, Progress::Waiting);
     }
 }
+
+#[test]
+fn replicas_that_lag_already_keep_their_progress() {
+    let mut node = node(1);
+    let mut peer = Peer::of(&mut node);
+    peer.send(&mut node, NOW, &[SET]);
+    node.let_replicas_lag();
+    node.handle_replica_ack(0, node.written());
+    assert_eq!(peer.send(&mut node, NOW, &[WAIT]), idle(":1\r\n"));
+}
