@@ -124,7 +124,7 @@ static void ask(struct quorlock *client, const char *key, uint32_t lease) {
 int main(int argc, char **argv) {
     uint8_t random[24];
     int count = argc - 5, has_written = 0;
-    if (count < 1 || count > MAX_NODES || getrandom(random, sizeof random, 0) != sizeof random) {
+    if (count < 1 || count > MAX_NODES || atol(argv[2]) < 1 || getrandom(random, sizeof random, 0) != sizeof random) {
         fprintf(stderr, "usage: counter FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]\n");
         return 64;
     }
@@ -184,6 +184,7 @@ int main(int argc, char **argv) {
             quorlock_free(client);
             return 0;
         case QUORLOCK_ACQUIRE_FAILED:
+            fprintf(stderr, "the lock was not granted: `quorlock status` shows why\n");
             return 1;
         case QUORLOCK_OTHER:
             continue;
