@@ -304,6 +304,7 @@ impl BlockingJob {
     ///
     /// # Errors
     /// The nodes refuse the lock permanently, or the lock was lost before the work was done. Then the next host tries.
+    /// [`AcquireError::MayBeDone`] if another host may have done the job, and this host could not check that in time.
     pub fn run<T, E>(
         self,
         work: impl FnOnce(&BlockingGuard) -> Result<T, E>,
