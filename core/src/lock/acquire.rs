@@ -738,12 +738,53 @@ impl Acquisition {
 
     /// Ends the round if its vote is decided, or if another client should go on.
     fn decide(&mut self, cx: &mut Context) -> Next {
+        let State::Acquiring(round) = &self.state else {
+            return Next::Stay;
+        };
+        if !round.refused.is_empty()
+            && let Some(step) = split_vote::next_step(round, self.late_nodes(cx, round))
+        {
+            return self.on_split_vote(cx, step);
+        }
+        match round.decision() {
+            Decision::Pending => Next::Stay,
+            Decision::Lost
+                if self.waits_for_cluster(cx, round) || self.needs_more_answers(round) =>
+            {
+                Next::Stay
+            }
+            Decision::Lost => self.lose_round(cx, *round),
+            Decision::Won => self.win_round(cx, *round),
+        }
+    }
+
+    fn on_split_vote(&mut self, cx: &mut Context, step: SplitStep) -> Next {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
         };
         // fair queues decide which of their waiters goes on, and a lock is adopted in a single round
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.contest.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
+        match step {
+            SplitStep::KeepVotes if may_keep => {
+                round.keep_votes(cx.now, cx.config.timing.retry.first);
+                let round = *round;
+                self.ask_if_freed(cx, round)
+            }
+            SplitStep::KeepVotes | SplitStep::Yield => {
+                round.expire();
+                let round = *round;
+                self.lose_round(cx, round)
+            }
+            SplitStep::Wait => {
+                round.wait_for_others(cx.now, cx.config.timing.retry.first);
+                Next::Stay
+            }
+        }
+    }
+
+    /// The nodes for which a split vote does not wait.
+    fn late_nodes(&self, cx: &Context, round: &Round) -> NodeSet {
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
         let is_early = cx.now < round.started + SLOW_NODE;
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
@@ -755,7 +796,7 @@ impl Acquisition {
             let half = round.ends.duration_since(round.started) / 2;
             cx.now < round.started + half.min(it.timeout * 2)
         });
-        let late = match &self.history {
+        match &self.history {
             _ if may_be_granted || is_patient && adopts => NodeSet::EMPTY,
             // a single try has no later round, and an old key on a minority of the nodes must not make it fail
             Some(it)
@@ -770,37 +811,6 @@ impl Acquisition {
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
             Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
             Some(_) | None => cx.nodes.late_at(cx.now),
-        };
-        match split_vote::next_step(round, late) {
-            SplitStep::CountVotes => {}
-            SplitStep::KeepVotes if may_keep => {
-                round.keep_votes(cx.now, cx.config.timing.retry.first);
-                let round = *round;
-                return self.ask_if_freed(cx, round);
-            }
-            SplitStep::KeepVotes | SplitStep::Yield => {
-                round.expire();
-                let round = *round;
-                return self.lose_round(cx, round);
-            }
-            SplitStep::Wait => {
-                round.wait_for_others(cx.now, cx.config.timing.retry.first);
-                return Next::Stay;
-            }
-        }
-        match round.decision() {
-            Decision::Pending => Next::Stay,
-            Decision::Lost => {
-                let round = *round;
-                if self.waits_for_cluster(cx, &round) || self.needs_more_answers(&round) {
-                    return Next::Stay;
-                }
-                self.lose_round(cx, round)
-            }
-            Decision::Won => {
-                let round = *round;
-                self.win_round(cx, round)
-            }
         }
     }
 

@@ -26,11 +26,9 @@ const SAME_TIME: Duration = Duration::from_millis(100);
 /// A client waits at least this long, even if the first answers were very fast.
 const SHORTEST: Duration = Duration::from_millis(1);
 
-/// What a client does next in a round.
+/// What a client does next in a split vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SplitStep {
-    /// Let the votes decide.
-    CountVotes,
     /// Keep the votes, and ask the other nodes again.
     KeepVotes,
     /// Wait for more answers, but not for late nodes.
@@ -105,11 +103,8 @@ impl Round {
     }
 }
 
-/// What to do next in a round, without waiting for `late` nodes.
-pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
-    if round.refused.is_empty() {
-        return SplitStep::CountVotes;
-    }
+/// What to do next in a round that a node has refused, without waiting for `late` nodes. With `None`, the votes decide.
+pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.refused.difference(round.token_too_low);
     let rivals = taken.intersection(round.contest.rivals);
@@ -120,7 +115,7 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
         Decision::Won => true,
     };
     if is_decided {
-        return SplitStep::CountVotes;
+        return None;
     }
     let open = round.open();
     let (silent, expected) = (open.intersection(late), open.difference(late));
@@ -130,24 +125,20 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> SplitStep {
     if answered.len() < group.needed {
         // No client can win without a further node. So the client that has the first node also waits for late ones.
         let goes_on = round.decision() == Decision::Lost && has_first_node;
-        return if expected.is_empty() && !goes_on {
-            SplitStep::CountVotes
-        } else {
-            SplitStep::Wait
-        };
+        return (!expected.is_empty() || goes_on).then_some(SplitStep::Wait);
     }
     let can_win = group.suffices_without(round.refused.union(round.failed).union(silent));
     if can_win {
-        return SplitStep::Wait;
+        return Some(SplitStep::Wait);
     }
     if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
-        return SplitStep::Yield;
+        return Some(SplitStep::Yield);
     }
-    match first {
+    Some(match first {
         Some(_) if has_first_node => SplitStep::KeepVotes,
         Some(first) if expected.contains(first) => SplitStep::Wait,
         Some(_) | None => SplitStep::Yield,
-    }
+    })
 }
 
 #[cfg(test)]
@@ -160,7 +151,7 @@ mod tests {
 
     /// The step for a round over letters: `g`ranted, a `r`ival has it, a `h`older has it, t`o`ken too low, `f`ailed, `l`ate,
     /// `.` no answer yet.
-    fn step(votes: &str) -> SplitStep {
+    fn step(votes: &str) -> Option<SplitStep> {
         let count = votes.len();
         let all = NodeSet::first(count);
         let mut round = Round::new(
@@ -192,67 +183,62 @@ mod tests {
 
     #[test]
     fn steps_from_a_table() {
-        use SplitStep::{CountVotes, KeepVotes, Wait, Yield};
+        use SplitStep::{KeepVotes, Wait, Yield};
         let table = [
-            // there is no other client
-            ("...", CountVotes),
-            ("g..", CountVotes),
-            ("gll", CountVotes),
-            ("gff", CountVotes),
             // it has won, whatever the other nodes answer
-            ("ggr", CountVotes),
-            ("rgg", CountVotes),
+            ("ggr", None),
+            ("rgg", None),
             // a holder has a quorum
-            ("ghh", CountVotes),
-            ("hh.", CountVotes),
+            ("ghh", None),
+            ("hh.", None),
             // the third node decides
-            ("gr.", Wait),
-            ("rg.", Wait),
+            ("gr.", Some(Wait)),
+            ("rg.", Some(Wait)),
             // it is silent: the client that has the first node goes on
-            ("grl", KeepVotes),
-            ("rgl", Yield),
-            ("lgr", KeepVotes),
-            ("lrg", Yield),
-            ("grf", KeepVotes),
-            ("rgf", Yield),
+            ("grl", Some(KeepVotes)),
+            ("rgl", Some(Yield)),
+            ("lgr", Some(KeepVotes)),
+            ("lrg", Some(Yield)),
+            ("grf", Some(KeepVotes)),
+            ("rgf", Some(Yield)),
             // three clients have one vote each
-            ("grr", KeepVotes),
-            ("rgr", Yield),
-            ("rr.", Yield),
-            (".rr", Wait),
-            ("lrr", Yield),
+            ("grr", Some(KeepVotes)),
+            ("rgr", Some(Yield)),
+            ("rr.", Some(Yield)),
+            (".rr", Some(Wait)),
+            ("lrr", Some(Yield)),
             // a crashed client has left its key on a node
-            ("hgr", KeepVotes),
-            ("hrg", Yield),
-            ("ghr", KeepVotes),
-            ("ghl", Yield),
+            ("hgr", Some(KeepVotes)),
+            ("hrg", Some(Yield)),
+            ("ghr", Some(KeepVotes)),
+            ("ghl", Some(Yield)),
             // too few nodes have answered
-            ("r..", Wait),
-            ("rll", CountVotes),
-            ("gr.ff", Wait),
-            ("grlff", Wait),
-            ("rglff", CountVotes),
+            ("r..", Some(Wait)),
+            ("rll", None),
+            ("gr.ff", Some(Wait)),
+            ("grlff", Some(Wait)),
+            ("rglff", None),
             // only the token was too low, so the next round proposes a higher one
-            ("go.", Wait),
-            ("gol", Yield),
-            ("goo", CountVotes),
-            ("oh.", CountVotes),
+            ("go.", Some(Wait)),
+            ("gol", Some(Yield)),
+            ("goo", None),
+            ("oh.", None),
             // a rival has the only node that would accept our token
-            ("ogr", KeepVotes),
-            ("org", Yield),
+            ("ogr", Some(KeepVotes)),
+            ("org", Some(Yield)),
             // five nodes
-            ("grgr.", Wait),
-            ("grgrl", KeepVotes),
-            ("rgrgl", Yield),
-            ("grrgr", KeepVotes),
-            ("rgrll", Yield),
-            ("grrll", KeepVotes),
-            ("lgrrl", KeepVotes),
-            ("gr...", Wait),
-            ("grlll", CountVotes),
+            ("grgr.", Some(Wait)),
+            ("grgrl", Some(KeepVotes)),
+            ("rgrgl", Some(Yield)),
+            ("grrgr", Some(KeepVotes)),
+            ("rgrll", Some(Yield)),
+            ("grrll", Some(KeepVotes)),
+            ("lgrrl", Some(KeepVotes)),
+            ("gr...", Some(Wait)),
+            ("grlll", None),
             // seven, three of them frozen
-            ("grgrlll", KeepVotes),
-            ("rgrglll", Yield),
+            ("grgrlll", Some(KeepVotes)),
+            ("rgrglll", Some(Yield)),
         ];
         for (votes, expected) in table {
             assert_eq!(step(votes), expected, "{votes}");
@@ -273,12 +259,12 @@ mod tests {
                 };
                 let steps = [0, 1, 2].map(|client| step(&view(client)));
                 let count = |wanted| steps.iter().filter(|step| **step == wanted).count();
-                let (won, keep) = (count(SplitStep::CountVotes), count(SplitStep::KeepVotes));
+                let (won, keep) = (count(None), count(Some(SplitStep::KeepVotes)));
                 assert!(
                     keep <= 1 && won + keep >= 1,
                     "{split} of {nodes}: {steps:?}"
                 );
-                assert_eq!(count(SplitStep::Wait), 0);
+                assert_eq!(count(Some(SplitStep::Wait)), 0);
             }
         }
     }

@@ -592,7 +592,9 @@ impl Locks {
                 self.on_failed(id);
             }
             Next::Granted(validity) => {
-                self.queues.unsubscribe(&mut self.table, &self.cx, id);
+                if self.table.get(id).keys().is_some_and(Keys::are_several) {
+                    self.queues.unsubscribe(&mut self.table, &self.cx, id);
+                }
                 if let Some((queue, contention)) = self.table.grant(id, &mut self.cx, validity) {
                     self.queues
                         .on_granted(&self.table, &self.cx, queue, contention);
