@@ -788,8 +788,12 @@ impl Acquisition {
         // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
         let is_early = cx.now < round.started + SLOW_NODE;
         let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
-        // only the nodes with the detached lock can grant an adoption, so it waits for slow ones in any case
+        // only the nodes with the detached lock can grant an adoption, so it waits for slow ones
         let adopts = self.request.adopts.is_some();
+        // but a young key may belong to a second adoption, which waits too
+        let is_held = |it: &LastRefusal| matches!(it.problem, Problem::Held(_));
+        let has_old_keys = || has_only_old_keys(&self.history().refusals, round, self.request.ttl);
+        let adopts_alone = adopts && (self.refusers(round, is_held).is_empty() || has_old_keys());
         // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`. The node may also be frozen,
         // so half of the round stays for asking again.
         let may_be_granted = cx.config.replication.is_some_and(|it| {
@@ -797,15 +801,9 @@ impl Acquisition {
             cx.now < round.started + half.min(it.timeout * 2)
         });
         match &self.history {
-            _ if may_be_granted || is_patient && adopts => NodeSet::EMPTY,
+            _ if may_be_granted || is_patient && adopts_alone => NodeSet::EMPTY,
             // a single try has no later round, and an old key on a minority of the nodes must not make it fail
-            Some(it)
-                if is_patient
-                    && self.request.wait == Wait::Try
-                    && has_only_old_keys(&it.refusals, round, self.request.ttl) =>
-            {
-                NodeSet::EMPTY
-            }
+            _ if is_patient && self.request.wait == Wait::Try && has_old_keys() => NodeSet::EMPTY,
             // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former
             // owner.
             Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,

@@ -288,6 +288,12 @@ impl Context {
         last.is_some_and(|it| it.released.is_empty() && it.keys == *keys)
     }
 
+    /// Whether a release of this owner is still open on this node.
+    pub(crate) fn is_deleting(&self, owner: Owner, node: NodeId) -> bool {
+        let mut releases = self.releases.values();
+        releases.any(|it| it.owner == owner && it.unconfirmed().contains(node))
+    }
+
     /// Deletes the key of an owner that may belong to another client.
     pub(crate) fn delete_key(&mut self, keys: Keys, owner: Owner, on: NodeSet) {
         if on.is_empty() {

@@ -16,6 +16,7 @@ use crate::event::{
 use crate::keys::Keys;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::owner::Owner;
 use crate::quorum::{Decision, Group};
 use crate::request::AcquireRequest;
 use crate::time::{Instant, Ttl};
@@ -36,7 +37,7 @@ pub(crate) struct Lease {
     pub(crate) is_held: bool,
     /// The number of rounds and renewals. Answers to earlier attempts decide nothing.
     attempt: u32,
-    /// The [counter](crate::Owner::counter) of our owner.
+    /// The [counter](Owner::counter) of our owner.
     owner: u64,
     /// When a node may still execute the acquire, or a repair.
     window: AcquireWindow,
@@ -82,6 +83,8 @@ struct Upkeep {
     failures: u32,
     /// Nodes that got the key back since the last renewal.
     repaired: NodeSet,
+    /// The former owner, if the lock was adopted. Boxed, because that is rare.
+    detached: Option<Box<Owner>>,
 }
 
 impl Upkeep {
@@ -95,6 +98,7 @@ impl Upkeep {
         reloaded: NodeSet::EMPTY,
         failures: 0,
         repaired: NodeSet::EMPTY,
+        detached: None,
     };
 }
 
@@ -112,7 +116,7 @@ impl Deref for BoxedUpkeep {
     type Target = Upkeep;
 
     fn deref(&self) -> &Upkeep {
-        self.0.as_deref().unwrap_or(&Upkeep::EMPTY)
+        self.0.as_deref().unwrap_or(const { &Upkeep::EMPTY })
     }
 }
 
@@ -259,6 +263,9 @@ impl Lease {
             lease.upkeep.places = places;
             lease.upkeep.missing = missing;
             lease.upkeep.asked_again = round.asked_again;
+        }
+        if let Some(detached) = request.adopts {
+            lease.upkeep.detached = Some(Box::new(detached.owner));
         }
         // a node in quarantine was not asked, but it accepts a repair
         let quarantined = cx.nodes.responsive.difference(cx.nodes.granting);
@@ -557,6 +564,13 @@ impl Lease {
         let is_late = renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         self.keys_last(cx.keys_end(self.ttl));
+        if vote == RenewalVote::HeldByOther
+            && let Some(owner) = &self.upkeep.detached
+            && !cx.is_deleting(**owner, node)
+        {
+            // a second adoption gives the key back to this owner after each lost round, and would take it again
+            cx.delete_key(self.keys.clone(), **owner, node.into());
+        }
         if is_late && vote == RenewalVote::HeldByOther {
             self.renew_early(cx);
         }

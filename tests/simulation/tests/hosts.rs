@@ -1655,3 +1655,41 @@ fn a_late_mark_that_finds_a_mark_is_not_repeated() {
 mod changes;
 #[path = "hosts/events.rs"]
 mod events;
+
+/// Each worker gets one node. If both waited for the frozen one, each would always find the key of the other.
+#[test]
+fn one_of_two_workers_adopts_a_ticket_although_a_node_is_frozen() {
+    assert!((0..100).all(|seed| {
+        let world = Hosts::new(3, seed).uneven();
+        world.freeze(2, INTERVAL);
+        let [web, workers @ ..] = connected::<3>(&world);
+        let guard = world.run(web.lock("key").ttl(SECOND).acquire());
+        let ticket = guard.unwrap().detach().unwrap();
+        let workers = workers.map(|worker| {
+            let ticket = ticket.clone();
+            world.spawn(async move { worker.adopt(&ticket).await })
+        });
+        workers.map(|it| world.run(it)).iter().flatten().count() == 1
+    }));
+}
+
+#[test]
+fn a_second_worker_does_not_keep_the_first_on_a_bare_quorum() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed);
+        let [web, workers @ ..] = connected::<3>(&world);
+        let guard = world.run(web.lock("key").acquire());
+        let ticket = guard.unwrap().detach().unwrap();
+        pass(&world, SECOND / 20);
+        let workers = workers.map(|worker| {
+            let (clock, ticket) = (world.clone(), ticket.clone());
+            world.spawn(async move {
+                let guard = worker.adopt(&ticket).await.ok()?;
+                guard.run(clock.sleep(SECOND * 20)).await.ok()
+            })
+        });
+        pass(&world, SECOND * 5);
+        world.freeze(0, INTERVAL);
+        workers.into_iter().filter_map(|it| world.run(it)).count() == 1
+    }));
+}
