@@ -763,6 +763,8 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
             self.renew_soon(cx);
+            // a few locks need not spread their renewals that far
+            self.renew_by(cx.now + Duration::from_millis(self.id.index() as u64));
         }
     }
 

@@ -1693,3 +1693,16 @@ fn a_second_worker_does_not_keep_the_first_on_a_bare_quorum() {
         workers.into_iter().filter_map(|it| world.run(it)).count() == 1
     }));
 }
+
+/// The locks are granted before the distant node is connected.
+#[test]
+fn all_locks_of_a_new_client_soon_outlast_a_frozen_node() {
+    let world = Hosts::new(3, 0).distant(&[0, 0, 15]);
+    let client = world.builder().build().unwrap();
+    let guards = ["a", "b", "c"].map(|key| world.spawn(client.lock(key).acquire()));
+    let guards = guards.map(|it| world.run(it).unwrap());
+    pass(&world, SECOND / 5);
+    world.freeze(0, INTERVAL);
+    pass(&world, SECOND * 12);
+    assert_eq!(guards.map(|it| it.is_held()), [true; 3]);
+}
