@@ -397,15 +397,17 @@ impl Job {
         }
         let client = self.request.client();
         let runtime = client.runtime();
+        let mut is_first = true;
         loop {
             let status = self.status(InspectFor::Holder).await;
             let holder = status.map_or(Holder::Unknown, |it| it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
-            // after this time, the mark may be gone again
-            if matches!(holder, Holder::Done(_)) || elapsed >= rest {
+            // a very short mark may be gone before the first answer
+            if matches!(holder, Holder::Done(_)) || is_first && elapsed >= rest {
                 return true;
             }
-            let has_time = elapsed + PAUSE + PATIENCE < rest.min(OUTAGE);
+            is_first = false;
+            let has_time = elapsed + PAUSE < rest && elapsed + PAUSE + PATIENCE < OUTAGE;
             if holder != Holder::Unknown || !has_time || client.handle.state.lock().ended {
                 return false;
             }

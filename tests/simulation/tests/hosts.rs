@@ -1706,3 +1706,24 @@ fn all_locks_of_a_new_client_soon_outlast_a_frozen_node() {
     pass(&world, SECOND * 12);
     assert_eq!(guards.map(|it| it.is_held()), [true; 3]);
 }
+
+/// The last node still has the key of a rival, so it gets the mark a little later.
+#[test]
+fn a_frequent_job_is_marked_although_a_node_dies_right_after_its_mark() {
+    let world = Hosts::new(3, 0);
+    let [host, rival] = connected(&world);
+    let guard = world.run(rival.lock("job").ttl(SECOND / 12).try_acquire());
+    let _ticket = guard.unwrap().detach().unwrap();
+    pass(&world, SECOND / 100);
+    world.delete(0, "job");
+    world.delete(1, "job");
+    assert!(world.clone().run(async move {
+        let guard = host.lock("job").acquire().await.unwrap();
+        let ended = host.runtime().now();
+        let release = guard.finish(SECOND / 2).await;
+        world.refuse(0, INTERVAL);
+        world.cut(0);
+        let job = host.job("job").every(SECOND);
+        job.is_marked(&release, ended, SECOND / 2).await
+    }));
+}
