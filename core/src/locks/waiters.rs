@@ -142,8 +142,12 @@ impl KeyQueues {
         let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
         if is_of_ticket && lock.request.adopts.is_none() {
             // the nodes have refused the adoption before this lock, and the key may be free; only an outage holds up both
-            known = known.filter(|it| *it == AcquireFailure::Unreachable);
-            problems.retain(|it| known.is_some() && it.1 != Problem::NothingToAdopt);
+            problems.retain(|it| it.1 != Problem::NothingToAdopt);
+            let group = cx.group(&lock.request.keys, cx.nodes.granting);
+            let is_over = group.suffices_without(problems.iter().map(|it| it.0).collect());
+            if known != Some(AcquireFailure::Unreachable) || is_over {
+                (known, problems) = Default::default();
+            }
         }
         let failed = AcquireFailed {
             lock: LockId(id),
