@@ -260,10 +260,8 @@ fn the_cost_of_encryption() {
 /// A client can't connect, and reports a problem with these words.
 fn assert_complaint(url: &str, tls: Tls, words: &str) {
     let client = build(quorlock_tokio::builder(), url, tls);
-    wait_until(words, || {
-        let problem = client.nodes().remove(0).problem;
-        problem.is_some_and(|it| it.to_string().contains(words))
-    });
+    let said = block_on(client.ready(SOON)).unwrap_err().to_string();
+    assert!(said.contains(words), "{said}");
 }
 
 #[test]
@@ -273,17 +271,10 @@ fn each_wrong_setting_is_named() {
     let url = format!("rediss://127.0.0.1:{port}");
     let anonymous = || Tls::new().ca(&good.read("ca.pem")).unwrap();
     let renewed = Certificates::new(None);
-    let old_port = ports::free();
-    let _old = start(&good.secure(Options::new().with_line("tls-protocols TLSv1.2"), old_port));
     let table = [
         (url.clone(), Tls::new(), "certificate is unknown"),
         (url.clone(), settings(&renewed), "certificate is unknown"),
         (url, anonymous(), "needs a client certificate"),
-        (
-            format!("rediss://127.0.0.1:{old_port}"),
-            anonymous(),
-            "may need a client certificate",
-        ),
         (
             format!("redis://127.0.0.1:{port}"),
             anonymous(),
@@ -310,13 +301,15 @@ fn each_wrong_setting_is_named() {
             scope.spawn(move || assert_complaint(&url, tls, words));
         }
         for (flaw, words) in flaws {
-            let (certificates, port) = (Certificates::new(Some(flaw)), ports::free());
-            let _server = start(&certificates.secure(Options::new(), port));
-            assert_complaint(
-                &format!("rediss://127.0.0.1:{port}"),
-                settings(&certificates),
-                words,
-            );
+            scope.spawn(move || {
+                let (certificates, port) = (Certificates::new(Some(flaw)), ports::free());
+                let _server = start(&certificates.secure(Options::new(), port));
+                assert_complaint(
+                    &format!("rediss://127.0.0.1:{port}"),
+                    settings(&certificates),
+                    words,
+                );
+            });
         }
     });
     let misnamed = Certificates::new(Some(Flaw::OtherName));
@@ -329,6 +322,21 @@ fn each_wrong_setting_is_named() {
         tls,
     );
     assert!(block_on(client.ready(SOON)).is_ok());
+}
+
+/// If the server hangs up while the client still writes its handshake, that attempt reports only a broken pipe.
+#[test]
+fn with_tls_1_2_some_attempts_name_the_missing_client_certificate() {
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = Options::new().with_line("tls-protocols TLSv1.2");
+    let _server = start(&certificates.secure(options, port));
+    let tls = Tls::new().ca(&certificates.read("ca.pem")).unwrap();
+    let url = format!("rediss://127.0.0.1:{port}");
+    let client = build(quorlock_tokio::builder(), &url, tls);
+    wait_until("the advice", || {
+        let problem = client.nodes().remove(0).problem;
+        problem.is_some_and(|it| it.to_string().contains("may need a client certificate"))
+    });
 }
 
 /// The test runs itself again, in a process that finds no authorities of the system.
