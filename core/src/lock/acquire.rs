@@ -27,20 +27,20 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::context::{Context, Validity};
+use super::counters::Counters;
 use super::fairness::{FairQueue, Places, WaiterId};
-use super::history::History;
+use super::history::{History, LastRefusal, Refusals, SLOW_NODE};
 use super::lease::Lease;
-use super::refusals::{LastRefusal, Refusals};
 use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::quorum::{Decision, Group};
+use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::{Instant, Ttl};
-use crate::token::{FencingToken, longest_lead};
+use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
@@ -48,9 +48,6 @@ use crate::wire::reply::{AcquireReply, CommandError};
 /// The most rounds in a row that the client repeats at once, mostly because only its token was wrong. Usually one repeat is enough. It
 /// takes more if other clients take and release the lock at the same time.
 const MOST_REPEATS: u32 = 8;
-
-/// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
-const SLOW_NODE: Duration = Duration::from_millis(400);
 
 /// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
 /// other clients have about the same deadline.
@@ -143,7 +140,7 @@ impl Acquisition {
     pub(crate) fn new(id: Id, request: AcquireRequest, cx: &Context) -> Self {
         let history = request.adopts.map(|detached| {
             Box::new(History {
-                highest_counter: detached.token.map(FencingToken::get),
+                counters: Counters::new(detached.token.map(FencingToken::get)),
                 ..History::NONE
             })
         });
@@ -379,14 +376,16 @@ impl Acquisition {
         let keys = &self.request.keys;
         let granting = cx.nodes.granting;
         let group = cx.group(keys, granting);
-        let mut server_us = cx.nodes.server_us(cx.now + self.token_lead(cx, contest));
+        let (mut lead, mut seen) = (Duration::ZERO, None);
+        if let Some(history) = &mut self.history {
+            lead = history.token_lead(cx, contest);
+            history.counters.prepare_catch_up(cx, group);
+            seen = history.counters.highest();
+        }
+        let mut server_us = cx.nodes.server_us(cx.now + lead);
         if self.attempt == 0 {
             server_us = server_us.map(|us| cx.distinct_us(us));
         }
-        if let Some(counter) = self.catch_up_to(cx, group) {
-            self.history_mut().highest_counter = Some(counter);
-        }
-        let seen = self.history.as_ref().and_then(|it| it.highest_counter);
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);
@@ -414,29 +413,6 @@ impl Acquisition {
             }
         }
         self.decide(cx)
-    }
-
-    /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
-    /// client near the nodes could raise the counter each time while our command is on its way.
-    fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
-        let history = self.history();
-        if history.repeats == 0 || history.highest_counter.is_none() || self.has_met_own_token() {
-            return Duration::ZERO;
-        }
-        // use at most half of the lead that nodes accept, because their clocks differ
-        let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
-        cx.now.duration_since(contest.began).min(most)
-    }
-
-    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
-    /// `ZADD` has missed the counter of another lock, or if the key was free only after our `SET`. No client has outbid this lock,
-    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` took one, each miss could
-    /// cause several new ones, without end.
-    fn has_met_own_token(&self) -> bool {
-        let history = self.history();
-        history.last_round.as_ref().is_some_and(|round| {
-            !round.plain.is_empty() && round.token.map(FencingToken::get) == history.highest_counter
-        })
     }
 
     /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for
@@ -478,9 +454,7 @@ impl Acquisition {
         };
         let keys = self.request.keys.clone();
         let mut claim = round.claim(self.request.ttl, queue);
-        claim.catches_up = self.catch_up_to(cx, round.group).is_some_and(|counter| {
-            round.token == Some(FencingToken::new(counter.saturating_add(1)))
-        });
+        claim.catches_up = self.history().counters.catches_up(cx, round);
         let instruction = match adopts {
             Some(Detached { owner: from, .. }) => Instruction::HandOver {
                 from,
@@ -653,13 +627,16 @@ impl Acquisition {
             Ok(AcquireReply::NotArmed) => return Vote::Declined,
             Ok(AcquireReply::NotNext(left)) => (Vote::Refused, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
-            Ok(AcquireReply::TokenTooLow(counter)) if self.ignores_counter(cx, node, counter) => {
-                (Vote::Declined, Problem::CounterAhead)
-            }
             Ok(AcquireReply::TokenTooLow(counter)) => {
-                let highest = &mut self.history_mut().highest_counter;
-                *highest = (*highest).max(Some(counter));
-                (Vote::TokenTooLow, Problem::TokenTooLow)
+                let open = match self.state {
+                    State::Acquiring(round) => Some(round),
+                    State::BackingOff(_) | State::Queued(_) => None,
+                };
+                if self.history_mut().counters.follow(cx, node, counter, open) {
+                    (Vote::TokenTooLow, Problem::TokenTooLow)
+                } else {
+                    (Vote::Declined, Problem::CounterAhead)
+                }
             }
             // the node has the key, and gets a release at the end of the round or the lease
             Ok(AcquireReply::TooFewReplicas { got, wanted }) => {
@@ -680,31 +657,6 @@ impl Acquisition {
         }
         history.refusals.note(node, when, problem);
         vote
-    }
-
-    /// Notes the counter of a node that has refused our token. Returns true if the lock must ignore it, because the other nodes
-    /// would refuse a token above it again, or must not follow it.
-    fn ignores_counter(&mut self, cx: &Context, node: NodeId, counter: u64) -> bool {
-        let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
-        if !cx.nodes.server_us(cx.now).is_some_and(is_ahead) {
-            return false;
-        }
-        self.history_mut().note_ahead(node, counter);
-        let State::Acquiring(round) = &self.state else {
-            return self.history().has_lowered_token;
-        };
-        match self.catch_up_to(cx, round.group) {
-            Some(enough) => round.token > Some(FencingToken::new(enough)),
-            None => self.history().has_lowered_token,
-        }
-    }
-
-    /// See [`History::catch_up_to`]. The token of an adoption must also be above that of the ticket.
-    fn catch_up_to(&self, cx: &Context, group: Group) -> Option<u64> {
-        let lead = longest_lead(cx.config.max_ttl);
-        let counter = self.history.as_ref()?.catch_up_to(group, lead)?;
-        let adopted = self.request.adopts.and_then(|it| it.token);
-        Some(counter.max(adopted.map_or(0, FencingToken::get)))
     }
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
@@ -793,7 +745,8 @@ impl Acquisition {
         // but a young key may belong to a second adoption, which waits too
         let is_held = |it: &LastRefusal| matches!(it.problem, Problem::Held(_));
         let has_old_keys = || has_only_old_keys(&self.history().refusals, round, self.request.ttl);
-        let adopts_alone = adopts && (self.refusers(round, is_held).is_empty() || has_old_keys());
+        let adopts_alone =
+            adopts && (self.history().refusers(round, is_held).is_empty() || has_old_keys());
         // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`. The node may also be frozen,
         // so half of the round stays for asking again.
         let may_be_granted = cx.config.replication.is_some_and(|it| {
@@ -917,12 +870,8 @@ impl Acquisition {
             adopts && is_contended && !round.needs_higher_token() && self.has_no_chance(cx, &round);
         self.release_round(cx, &round, is_adopted);
         let wait = self.request.wait;
-        if round.needs_higher_token()
-            || self.lower_token(cx, &round)
-            || self.has_voter_back(cx, &round)
-            || self.has_lacked_room(cx, &round)
-        {
-            let history = self.history_mut();
+        let history = self.history_mut();
+        if history.prepare_repeat(cx, &round) {
             history.repeats += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
             if in_time && history.repeats <= MOST_REPEATS {
@@ -931,9 +880,8 @@ impl Acquisition {
                 return self.ask_nodes_until(cx, round.ends);
             }
         }
-        let history = self.history_mut();
-        (history.repeats, history.has_lowered_token) = (0, false);
-        history.ahead.clear();
+        history.repeats = 0;
+        history.counters.on_pause();
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);
@@ -953,62 +901,12 @@ impl Acquisition {
         }
     }
 
-    /// Prepares a lower token, if the round was lost because its token was too high and there is a lower one. The token may have
-    /// come from a single node, whose clock or counter is far ahead.
-    fn lower_token(&mut self, cx: &Context, round: &Round) -> bool {
-        let is_too_high = |it: &LastRefusal| it.problem == Problem::TokenTooHigh;
-        if round.group.suffices_without(round.failed) || !self.is_lost_only_by(round, is_too_high) {
-            return false;
-        }
-        let adopted = self.request.adopts.and_then(|it| it.token);
-        let least = adopted.map(FencingToken::get);
-        if cx.config.fencing.propose(least, cx.nodes.server_us(cx.now)) >= round.token {
-            return false;
-        }
-        let history = self.history_mut();
-        (history.highest_counter, history.has_lowered_token) = (least, true);
-        true
-    }
-
-    /// Whether the round was lost because the grant of a node in quarantine did not count, and that node votes again. Its clock
-    /// may have seemed wrong only until a further node connected.
-    fn has_voter_back(&self, cx: &Context, round: &Round) -> bool {
-        self.is_lost_only_by(round, |it| {
-            matches!(it.problem, Problem::Quarantined(_)) && cx.nodes.granting.contains(it.node)
-        })
-    }
-
-    /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
-    /// room, but the room may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
-    fn has_lacked_room(&self, cx: &Context, round: &Round) -> bool {
-        let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
-        let full = self.refusers(round, is_full).union(cx.busy);
-        let with_room = cx.nodes.granting.difference(full);
-        let willing = with_room.difference(self.refusers(round, |_| true));
-        // If the nodes with room are a quorum, a new round starts at once. Those that have refused would then refuse again.
-        let is_in_vain =
-            round.group.suffices_with(with_room) && !round.group.suffices_with(willing);
-        round.held_on().is_empty() && self.is_lost_only_by(round, is_full) && !is_in_vain
-    }
-
-    /// Whether a lost round could have won without its refusals of this kind.
-    fn is_lost_only_by(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> bool {
-        let nodes = self.refusers(round, is_kind);
-        let others = round.held_on().union(round.failed).difference(nodes);
-        !nodes.is_empty() && round.group.suffices_without(others)
-    }
-
-    /// The nodes that have given a refusal of this kind in a round.
-    fn refusers(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> NodeSet {
-        let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|it| it.is_since(round) && is_kind(it));
-        refusals.map(|it| it.node).collect()
-    }
-
     /// Whether a client that adopts a lock has to give up. If several clients do that at the same time, each may have some of the
     /// nodes. A client without any node gives up, and so does one whose lock is gone on too many nodes, or has no lease any more.
     fn has_no_chance(&self, cx: &Context, round: &Round) -> bool {
-        let gone = self.refusers(round, |it| it.problem == Problem::NothingToAdopt);
+        let gone = self
+            .history()
+            .refusers(round, |it| it.problem == Problem::NothingToAdopt);
         let lease_ends = self.requested + self.request.ttl.as_duration();
         !round.group.suffices_without(gone)
             || lease_ends <= cx.now
@@ -1092,7 +990,7 @@ impl Acquisition {
         round.expire();
         let token = round.token.map(FencingToken::get);
         let history = self.history_mut();
-        history.highest_counter = history.highest_counter.max(token);
+        history.counters.raise(token);
         history.note_round(cx, round);
         self.open_round(cx, ends, contest, Some(release))
     }
@@ -1161,7 +1059,7 @@ impl Acquisition {
                 if round.asked.is_empty() {
                     // no node has seen the token yet, and by now a clock is known
                     let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
-                    let seen = self.history.as_ref().and_then(|it| it.highest_counter);
+                    let seen = self.history.as_ref().and_then(|it| it.counters.highest());
                     round.token = cx.config.fencing.propose(seen, server_us);
                 }
                 if round.asked.len() < round.group.needed {

@@ -1,15 +1,20 @@
 //! What earlier rounds of a lock have shown about the nodes and about other clients.
 
 use alloc::vec::Vec;
-use core::cmp::Reverse;
+use core::time::Duration;
 
 use super::contention::Contention;
 use super::context::Context;
+use super::counters::Counters;
 use super::deleted_key::FormerOwner;
-use super::refusals::Refusals;
-use super::round::Round;
+use super::round::{Contest, Round};
 use crate::nodes::id::{NodeId, NodeSet};
-use crate::quorum::Group;
+use crate::nodes::problem::Problem;
+use crate::time::Instant;
+use crate::token::{FencingToken, longest_lead};
+
+/// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
+pub(super) const SLOW_NODE: Duration = Duration::from_millis(400);
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -23,12 +28,7 @@ pub(crate) struct History {
     /// The last grant of each node that too few replicas got.
     pub(super) unreplicated: Refusals,
     pub(super) former_owner: FormerOwner,
-    /// The highest counter that a node may have for the key, as far as this lock knows.
-    pub(super) highest_counter: Option<u64>,
-    /// Since the last pause, a round was repeated because its token was too high.
-    pub(super) has_lowered_token: bool,
-    /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
-    pub(super) ahead: Vec<(NodeId, u64)>,
+    pub(super) counters: Counters,
     /// How many rounds since the last pause were repeated at once, mostly because the token was too low.
     pub(super) repeats: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
@@ -43,9 +43,7 @@ impl History {
         outages: Refusals::NONE,
         unreplicated: Refusals::NONE,
         former_owner: FormerOwner::NONE,
-        highest_counter: None,
-        has_lowered_token: false,
-        ahead: Vec::new(),
+        counters: Counters::new(None),
         repeats: 0,
         slow: NodeSet::EMPTY,
     };
@@ -59,22 +57,120 @@ impl History {
         }
     }
 
-    /// Notes a counter that is far ahead of the clocks.
-    pub(super) fn note_ahead(&mut self, node: NodeId, counter: u64) {
-        self.ahead.retain(|(other, _)| *other != node);
-        self.ahead.push((node, counter));
-        self.ahead.sort_by_key(|(_, counter)| Reverse(*counter));
+    /// Whether a lost round is worth repeating at once, because no other owner was in the way. If its token was too high, this
+    /// prepares a lower one.
+    pub(super) fn prepare_repeat(&mut self, cx: &Context, round: &Round) -> bool {
+        let was_too_high = !round.group.suffices_without(round.failed)
+            && self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
+        round.needs_higher_token()
+            || was_too_high && self.counters.lower(cx, round.token)
+            || self.has_voter_back(cx, round)
+            || self.has_lacked_room(cx, round)
     }
 
-    /// If every quorum has a counter that is far ahead of the clocks, the counter that all nodes must catch up with. That is the
-    /// lowest one that gives a quorum, or one that is at most `lead` above it. A single node may be wrong, so it adds at most `lead`.
-    pub(super) fn catch_up_to(&self, group: Group, lead: u64) -> Option<u64> {
-        let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
-        let counters = voters.map(|(_, counter)| *counter);
-        let spare_nodes = group.voters.len().saturating_sub(group.needed);
-        let needed = counters.clone().nth(spare_nodes.max(1))?;
-        // our own grants raise counters too, and a counter may no longer be far ahead when a node reports it again
-        let known = counters.chain(self.highest_counter);
-        known.filter(|it| *it <= needed.saturating_add(lead)).max()
+    /// Whether the round was lost because the grant of a node in quarantine did not count, and that node votes again. Its clock
+    /// may have seemed wrong only until a further node connected.
+    fn has_voter_back(&self, cx: &Context, round: &Round) -> bool {
+        self.is_lost_only_by(round, |it| {
+            matches!(it.problem, Problem::Quarantined(_)) && cx.nodes.granting.contains(it.node)
+        })
+    }
+
+    /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
+    /// room, but the room may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
+    fn has_lacked_room(&self, cx: &Context, round: &Round) -> bool {
+        let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
+        let full = self.refusers(round, is_full).union(cx.busy);
+        let with_room = cx.nodes.granting.difference(full);
+        let willing = with_room.difference(self.refusers(round, |_| true));
+        // If the nodes with room are a quorum, a new round starts at once. Those that have refused would then refuse again.
+        let is_in_vain =
+            round.group.suffices_with(with_room) && !round.group.suffices_with(willing);
+        round.held_on().is_empty() && self.is_lost_only_by(round, is_full) && !is_in_vain
+    }
+
+    /// Whether a lost round could have won without its refusals of this kind.
+    fn is_lost_only_by(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> bool {
+        let nodes = self.refusers(round, is_kind);
+        let others = round.held_on().union(round.failed).difference(nodes);
+        !nodes.is_empty() && round.group.suffices_without(others)
+    }
+
+    /// The nodes that have given a refusal of this kind in a round.
+    pub(super) fn refusers(
+        &self,
+        round: &Round,
+        is_kind: impl Fn(&LastRefusal) -> bool,
+    ) -> NodeSet {
+        let refusals = self.refusals.iter();
+        let refusals = refusals.filter(|it| it.is_since(round) && is_kind(it));
+        refusals.map(|it| it.node).collect()
+    }
+
+    /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
+    /// client near the nodes could raise the counter each time while our command is on its way.
+    pub(super) fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
+        if self.repeats == 0 || self.counters.highest().is_none() || self.has_met_own_token() {
+            return Duration::ZERO;
+        }
+        // use at most half of the lead that nodes accept, because their clocks differ
+        let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
+        cx.now.duration_since(contest.began).min(most)
+    }
+
+    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
+    /// `ZADD` has missed the counter of another lock, or if the key was free only after our `SET`. No client has outbid this lock,
+    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` took one, each miss could
+    /// cause several new ones, without end.
+    fn has_met_own_token(&self) -> bool {
+        self.last_round.as_ref().is_some_and(|round| {
+            !round.plain.is_empty() && round.token.map(FencingToken::get) == self.counters.highest()
+        })
+    }
+}
+
+/// The last refusal of each node, for error reports and for the pauses.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Refusals(Vec<LastRefusal>);
+
+/// The last refusal of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LastRefusal {
+    pub(crate) node: NodeId,
+    pub(crate) at: Instant,
+    /// The [number](Round::number) of the round. The time can't tell that, because a round may start at the time of a refusal.
+    pub(crate) round: u64,
+    pub(crate) problem: Problem,
+}
+
+impl LastRefusal {
+    /// Whether the node has refused in this round or in a later one.
+    pub(crate) const fn is_since(&self, round: &Round) -> bool {
+        self.round >= round.number()
+    }
+}
+
+impl Refusals {
+    pub(crate) const NONE: Self = Self(Vec::new());
+
+    pub(crate) fn note(&mut self, node: NodeId, (at, round): (Instant, u64), problem: Problem) {
+        let refusal = LastRefusal {
+            node,
+            at,
+            round,
+            problem,
+        };
+        match self.0.iter_mut().find(|known| known.node == node) {
+            Some(known) => *known = refusal,
+            None => self.0.push(refusal),
+        }
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> Option<&LastRefusal> {
+        self.0.iter().find(|refusal| refusal.node == node)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &LastRefusal> {
+        self.0.iter()
     }
 }

@@ -1,0 +1,114 @@
+//! What a lock has learned about the counters of the nodes, so that they accept its next token.
+//!
+//! This only affects progress. Tokens rise because each node compares them with its counter; see [`token`](crate::token).
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::context::Context;
+use super::round::Round;
+use crate::nodes::id::NodeId;
+use crate::quorum::Group;
+use crate::token::{FencingToken, longest_lead};
+
+/// The counters that nodes have reported when they refused a token.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Counters {
+    /// The next token must be above this.
+    highest: Option<u64>,
+    /// For an adoption, the token of the former holder. `highest` never falls below it.
+    floor: Option<u64>,
+    /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
+    ahead: Vec<(NodeId, u64)>,
+    /// Since the last pause, a round was repeated because its token was too high.
+    was_lowered: bool,
+}
+
+impl Counters {
+    /// No node has reported its counter yet. All tokens will be above `floor`.
+    pub(super) const fn new(floor: Option<u64>) -> Self {
+        Self {
+            highest: floor,
+            floor,
+            ahead: Vec::new(),
+            was_lowered: false,
+        }
+    }
+
+    /// The next token must be above this.
+    pub(super) const fn highest(&self) -> Option<u64> {
+        self.highest
+    }
+
+    /// Notes that a node may have this counter.
+    pub(super) fn raise(&mut self, counter: Option<u64>) {
+        self.highest = self.highest.max(counter);
+    }
+
+    /// A node has refused our token, and has reported its counter. Returns false if the lock ignores this counter, because it is far
+    /// ahead of the clocks and the other nodes must not follow it. `open` is the open round, if there is one.
+    pub(super) fn follow(
+        &mut self,
+        cx: &Context,
+        node: NodeId,
+        counter: u64,
+        open: Option<Round>,
+    ) -> bool {
+        let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
+        if cx.nodes.server_us(cx.now).is_some_and(is_ahead) {
+            self.ahead.retain(|(other, _)| *other != node);
+            self.ahead.push((node, counter));
+            self.ahead.sort_by_key(|(_, counter)| Reverse(*counter));
+            let is_high_enough = |round: Round| {
+                let target = self.catch_up_target(cx, round.group)?;
+                Some(round.token > Some(FencingToken::new(target)))
+            };
+            if open.and_then(is_high_enough).unwrap_or(self.was_lowered) {
+                return false;
+            }
+        }
+        self.raise(Some(counter));
+        true
+    }
+
+    /// Nodes have refused `token` as too high. It may have come from a single node, whose clock or counter is far ahead. Prepares a
+    /// lower token, and returns false if there is none.
+    pub(super) fn lower(&mut self, cx: &Context, token: Option<FencingToken>) -> bool {
+        let server_us = cx.nodes.server_us(cx.now);
+        let is_possible = cx.config.fencing.propose(self.floor, server_us) < token;
+        if is_possible {
+            (self.highest, self.was_lowered) = (self.floor, true);
+        }
+        is_possible
+    }
+
+    /// The lock pauses. Clocks and counters may be set right meanwhile.
+    pub(super) fn on_pause(&mut self) {
+        self.ahead.clear();
+        self.was_lowered = false;
+    }
+
+    /// If the nodes of `group` must catch up, prepares the token for that.
+    pub(super) fn prepare_catch_up(&mut self, cx: &Context, group: Group) {
+        self.highest = self.catch_up_target(cx, group).or(self.highest);
+    }
+
+    /// Whether the nodes must accept the token of this round even if it is far ahead of their clocks.
+    pub(super) fn catches_up(&self, cx: &Context, round: &Round) -> bool {
+        let target = self.catch_up_target(cx, round.group);
+        target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
+    }
+
+    /// If every quorum has a counter that is far ahead of the clocks, the counter that all nodes must catch up with. That is the
+    /// lowest one that gives a quorum, or one a little above it. A single node may be wrong, so it adds at most [`longest_lead`].
+    fn catch_up_target(&self, cx: &Context, group: Group) -> Option<u64> {
+        let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
+        let counters = voters.map(|(_, counter)| *counter);
+        let spare_nodes = group.voters.len().saturating_sub(group.needed);
+        let needed = counters.clone().nth(spare_nodes.max(1))?;
+        let limit = needed.saturating_add(longest_lead(cx.config.max_ttl));
+        // our own grants raise counters too, and a counter may no longer be far ahead when a node reports it again
+        let known = counters.chain(self.highest).filter(|it| *it <= limit);
+        known.chain(self.floor).max()
+    }
+}
