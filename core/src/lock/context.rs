@@ -4,10 +4,9 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::time::Duration;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Renewals};
 use super::contention::MAX_RIVALS;
 use super::release::PendingRelease;
-use super::renewals::Renewals;
 use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::Redirects;
 use crate::cluster::topology::Topology;

@@ -18,7 +18,6 @@ pub(crate) mod fairness;
 mod history;
 pub(crate) mod lease;
 pub(crate) mod release;
-pub(crate) mod renewals;
 pub(crate) mod round;
 mod split_vote;
 mod wait;
