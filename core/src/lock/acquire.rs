@@ -26,6 +26,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
 use super::fairness::{FairQueue, Places, WaiterId};
@@ -168,6 +169,14 @@ impl Acquisition {
 
     pub(crate) fn history_mut(&mut self) -> &mut History {
         self.history.get_or_insert_with(|| Box::new(History::NONE))
+    }
+
+    /// Set if the request takes over a detached lock.
+    pub(super) fn adoption(&self) -> Option<Adoption> {
+        Some(Adoption {
+            from: self.request.adopts?.owner,
+            ends: self.requested + self.request.ttl.as_duration(),
+        })
     }
 
     /// The name of this lock in the fair queues, if it has asked for a place.
@@ -698,13 +707,11 @@ impl Acquisition {
         {
             return self.on_split_vote(cx, step);
         }
+        let adopts = self.request.adopts.is_some();
         match round.decision() {
             Decision::Pending => Next::Stay,
-            Decision::Lost
-                if self.waits_for_cluster(cx, round) || self.needs_more_answers(round) =>
-            {
-                Next::Stay
-            }
+            Decision::Lost if self.waits_for_cluster(cx, round) => Next::Stay,
+            Decision::Lost if adopts && adoption::needs_more_answers(round) => Next::Stay,
             Decision::Lost => self.lose_round(cx, *round),
             Decision::Won => self.win_round(cx, *round),
         }
@@ -784,17 +791,6 @@ impl Acquisition {
         })
     }
 
-    /// Whether a lost round stays open, because further answers may change its result.
-    fn needs_more_answers(&self, round: &Round) -> bool {
-        // the open answers show whether the lock was adopted before, or only too few nodes can be reached
-        self.request.adopts.is_some()
-            && round.granted.is_empty()
-            && round.group.suffices_without(round.refused)
-            && !round
-                .group
-                .suffices_without(round.refused.union(round.open()))
-    }
-
     /// A quorum has granted the lock.
     fn win_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let is_late = cx.clock_went_back.is_some_and(|at| round.started <= at);
@@ -842,14 +838,7 @@ impl Acquisition {
             waited: cx.now.duration_since(self.requested),
         }));
         if let Some(detached) = self.request.adopts {
-            // the other nodes may still have the detached owner, whose key would block a repair and outlast our release
-            let reachable = cx.nodes.connected.union(cx.nodes.awaited);
-            let others = round
-                .group
-                .voters
-                .intersection(reachable)
-                .difference(round.granted);
-            cx.delete_key(self.request.keys.clone(), detached.owner, others);
+            adoption::delete_former_keys(cx, round, self.request.keys.clone(), detached.owner);
         }
         let asked_for = (&self.request, self.places);
         Some(Lease::new(
@@ -864,10 +853,10 @@ impl Acquisition {
     /// Releases what the round may have taken. Then starts the next round, or fails.
     fn lose_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let reason = self.failure(cx, &round);
-        let adopts = self.request.adopts.is_some();
-        let is_contended = matches!(reason, AcquireFailure::Contended { .. });
-        let is_adopted =
-            adopts && is_contended && !round.needs_higher_token() && self.has_no_chance(cx, &round);
+        let adoption = self.adoption();
+        let is_adopted = matches!(reason, AcquireFailure::Contended { .. })
+            && !round.needs_higher_token()
+            && adoption.is_some_and(|it| it.has_no_chance(cx, self.history(), &round));
         self.release_round(cx, &round, is_adopted);
         let wait = self.request.wait;
         let history = self.history_mut();
@@ -893,39 +882,12 @@ impl Acquisition {
         history.slow = NodeSet::EMPTY;
         history.note_round(cx, round);
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
-        let can_wait_for_message = !round.refused.is_empty() && !adopts;
+        let can_wait_for_message = !round.refused.is_empty() && adoption.is_none();
         if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
             self.back_off(cx, reason)
         } else {
             Next::Subscribe(reason)
         }
-    }
-
-    /// Whether a client that adopts a lock has to give up. If several clients do that at the same time, each may have some of the
-    /// nodes. A client without any node gives up, and so does one whose lock is gone on too many nodes, or has no lease any more.
-    fn has_no_chance(&self, cx: &Context, round: &Round) -> bool {
-        let gone = self
-            .history()
-            .refusers(round, |it| it.problem == Problem::NothingToAdopt);
-        let lease_ends = self.requested + self.request.ttl.as_duration();
-        !round.group.suffices_without(gone)
-            || lease_ends <= cx.now
-            || self.has_no_node(cx, round, round.may_hold())
-    }
-
-    /// Whether an adoption has nothing left: no node may have its key, and none is known to have the detached lock.
-    pub(super) fn has_no_node(&self, cx: &Context, round: &Round, may_hold: NodeSet) -> bool {
-        // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
-        // gives that key back, if the release pauses or follows a redirect.
-        let is_overtaken = |release: &PendingRelease| {
-            let detached = self.request.adopts.map(|it| it.owner);
-            let gives_back = release.next_owner.is_some_and(|it| Some(it.0) == detached);
-            let nodes = release.unconfirmed().intersection(round.refused);
-            let is_open = cx.topology.is_cluster() || !nodes.is_empty();
-            gives_back && is_open && release.owner != round.owner
-        };
-        // a node that refuses only our token still has the detached lock
-        may_hold.union(round.token_too_low).is_empty() && !cx.releases.values().any(is_overtaken)
     }
 
     fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {
@@ -1016,11 +978,8 @@ impl Acquisition {
             waiter: None,
             ..it.queue
         });
-        // Give the key back to the detached owner, so that another client can still adopt it. It expires one lease after our
-        // request.
-        let until = self.requested + self.request.ttl.as_duration();
-        let former = self.request.adopts;
-        release.next_owner = former.map(|detached| (detached.owner, until));
+        // give the key back to the former owner, so that another client can still adopt it
+        release.next_owner = self.adoption().map(|it| (it.from, it.ends));
         Some(release)
     }
 

@@ -8,6 +8,7 @@
 //! Each of them makes its own decisions. It knows no other locks and no connections, and gets everything else as an argument.
 
 pub(crate) mod acquire;
+mod adoption;
 mod backlog;
 pub(crate) mod contention;
 pub(crate) mod context;

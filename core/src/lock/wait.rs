@@ -110,7 +110,10 @@ impl Acquisition {
         let may_hold = last.may_hold().difference(plan.held_on);
         // nodes that have failed may still have the detached lock
         let is_outage = !last.group.suffices_without(last.failed);
-        if self.request.adopts.is_some() && !is_outage && self.has_no_node(cx, &last, may_hold) {
+        if let Some(adoption) = self.adoption()
+            && !is_outage
+            && adoption.has_no_node(cx, &last, may_hold)
+        {
             // another client has adopted the lock
             let reason = self.failure(cx, &last);
             return self.fail(cx, &last, reason);

@@ -1,0 +1,66 @@
+//! When a client gives up adopting a lock, and what it leaves on the nodes.
+//!
+//! A holder can detach its lock, and then another client adopts it. The rounds of an adoption send a handover in place of an acquire:
+//! a node grants it only if it still has the key of the former owner.
+//!
+//! Several clients may try that at the same time, and each may get some of the nodes. After a lost round, a client gives its keys back
+//! to the former owner, so that one of them can still win.
+
+use super::context::Context;
+use super::history::History;
+use super::release::PendingRelease;
+use super::round::Round;
+use crate::keys::Keys;
+use crate::nodes::id::NodeSet;
+use crate::nodes::problem::Problem;
+use crate::owner::Owner;
+use crate::time::Instant;
+
+/// An attempt to take over a detached lock.
+#[derive(Clone, Copy)]
+pub(super) struct Adoption {
+    /// The owner that has detached the lock.
+    pub(super) from: Owner,
+    /// When the keys expire that this client gives back: one lease after its request.
+    pub(super) ends: Instant,
+}
+
+impl Adoption {
+    /// Whether the client must give up after this round: the detached lock is gone on too many nodes, its lease has ended, or the
+    /// client has none of the nodes.
+    pub(super) fn has_no_chance(self, cx: &Context, history: &History, round: &Round) -> bool {
+        let gone = history.refusers(round, |it| it.problem == Problem::NothingToAdopt);
+        !round.group.suffices_without(gone)
+            || self.ends <= cx.now
+            || self.has_no_node(cx, round, round.may_hold())
+    }
+
+    /// Whether no node may have our key, and none is known to have the detached lock.
+    pub(super) fn has_no_node(self, cx: &Context, round: &Round, may_hold: NodeSet) -> bool {
+        // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
+        // gives that key back, if the release pauses or follows a redirect.
+        let is_overtaken = |release: &PendingRelease| {
+            let gives_back = release.next_owner.is_some_and(|it| it.0 == self.from);
+            let nodes = release.unconfirmed().intersection(round.refused);
+            let is_open = cx.topology.is_cluster() || !nodes.is_empty();
+            gives_back && is_open && release.owner != round.owner
+        };
+        // a node that refuses only our token still has the detached lock
+        may_hold.union(round.token_too_low).is_empty() && !cx.releases.values().any(is_overtaken)
+    }
+}
+
+/// Whether a lost round stays open. Its further answers show whether the lock was adopted before, or only too few nodes can be reached.
+pub(super) const fn needs_more_answers(round: &Round) -> bool {
+    let may_refuse = round.refused.union(round.open());
+    round.granted.is_empty()
+        && round.group.suffices_without(round.refused)
+        && !round.group.suffices_without(may_refuse)
+}
+
+/// A round has won. Deletes the former owner's key on the other nodes, because it would block a repair and outlast our release.
+pub(super) fn delete_former_keys(cx: &mut Context, round: &Round, keys: Keys, former: Owner) {
+    let reachable = cx.nodes.connected.union(cx.nodes.awaited);
+    let others = round.group.voters.difference(round.granted);
+    cx.delete_key(keys, former, others.intersection(reachable));
+}
