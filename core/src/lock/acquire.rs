@@ -30,7 +30,7 @@ use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
 use super::fairness::{FairQueue, Places, WaiterId};
-use super::history::{History, LastRefusal, Refusals, SLOW_NODE};
+use super::history::History;
 use super::lease::Lease;
 use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote};
@@ -40,7 +40,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Detached, Wait};
-use crate::time::{Instant, Ttl};
+use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
@@ -703,7 +703,8 @@ impl Acquisition {
             return Next::Stay;
         };
         if !round.refused.is_empty()
-            && let Some(step) = split_vote::next_step(round, self.late_nodes(cx, round))
+            && let late = split_vote::late_nodes(cx, &self.request, self.history(), round)
+            && let Some(step) = split_vote::next_step(round, late)
         {
             return self.on_split_vote(cx, step);
         }
@@ -739,36 +740,6 @@ impl Acquisition {
                 round.wait_for_others(cx.now, cx.config.timing.retry.first);
                 Next::Stay
             }
-        }
-    }
-
-    /// The nodes for which a split vote does not wait.
-    fn late_nodes(&self, cx: &Context, round: &Round) -> NodeSet {
-        // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
-        let is_early = cx.now < round.started + SLOW_NODE;
-        let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
-        // only the nodes with the detached lock can grant an adoption, so it waits for slow ones
-        let adopts = self.request.adopts.is_some();
-        // but a young key may belong to a second adoption, which waits too
-        let is_held = |it: &LastRefusal| matches!(it.problem, Problem::Held(_));
-        let has_old_keys = || has_only_old_keys(&self.history().refusals, round, self.request.ttl);
-        let adopts_alone =
-            adopts && (self.history().refusers(round, is_held).is_empty() || has_old_keys());
-        // A refusal comes at once, but a grant waits for the replicas, and perhaps for an earlier `WAIT`. The node may also be frozen,
-        // so half of the round stays for asking again.
-        let may_be_granted = cx.config.replication.is_some_and(|it| {
-            let half = round.ends.duration_since(round.started) / 2;
-            cx.now < round.started + half.min(it.timeout * 2)
-        });
-        match &self.history {
-            _ if may_be_granted || is_patient && adopts_alone => NodeSet::EMPTY,
-            // a single try has no later round, and an old key on a minority of the nodes must not make it fail
-            _ if is_patient && self.request.wait == Wait::Try && has_old_keys() => NodeSet::EMPTY,
-            // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former
-            // owner.
-            Some(it) if is_early && it.former_owner.is_unaware(cx.now) => NodeSet::EMPTY,
-            Some(it) if is_patient || adopts => cx.nodes.late_at(cx.now).difference(it.slow),
-            Some(_) | None => cx.nodes.late_at(cx.now),
         }
     }
 
@@ -1104,15 +1075,4 @@ impl Acquisition {
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
     }
-}
-
-/// Whether other owners block nodes of a round, and all their keys are old. A young key may belong to another try that waits for a
-/// slow node. If tries waited behind each other, a series of them could block a free lock without end.
-fn has_only_old_keys(refusals: &Refusals, round: &Round, ttl: Ttl) -> bool {
-    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
-    let is_old = |node| match refusals.of(node).map(|it| &it.problem) {
-        Some(Problem::Held(left)) => left.is_none_or(|left| !young.contains(&left)),
-        _ => false,
-    };
-    !round.held_on().is_empty() && round.held_on().iter().all(is_old)
 }

@@ -8,10 +8,14 @@
 
 use core::time::Duration;
 
+use super::context::Context;
+use super::history::{History, SLOW_NODE};
 use super::round::{Contest, Round};
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
-use crate::time::Instant;
+use crate::request::{AcquireRequest, Wait};
+use crate::time::{Instant, Ttl};
 
 /// The most rounds in a row that keep their votes. A rival that does not yield may really have the lock.
 pub(crate) const MAX_KEPT: u32 = 8;
@@ -139,6 +143,61 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
         Some(first) if expected.contains(first) => SplitStep::Wait,
         Some(_) | None => SplitStep::Yield,
     })
+}
+
+/// The nodes for which a split vote does not wait.
+pub(super) fn late_nodes(
+    cx: &Context,
+    request: &AcquireRequest,
+    history: &History,
+    round: &Round,
+) -> NodeSet {
+    let is_early = cx.now < round.started + SLOW_NODE;
+    // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
+    let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
+    // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former owner.
+    let protects_owner = is_early && history.former_owner.is_unaware(cx.now);
+    if protects_owner
+        || may_wait_for_replicas(cx, round)
+        || is_patient && needs_slow_nodes(request, history, round)
+    {
+        NodeSet::EMPTY
+    } else if is_patient || request.adopts.is_some() {
+        cx.nodes.late_at(cx.now).difference(history.slow)
+    } else {
+        cx.nodes.late_at(cx.now)
+    }
+}
+
+/// Whether a silent node may still be waiting for its replicas. A refusal comes at once, but a grant waits for them, and perhaps for
+/// an earlier `WAIT`. The node may also be frozen, so half of the round stays for asking again.
+fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
+    cx.config.replication.is_some_and(|it| {
+        let half = round.ends.duration_since(round.started) / 2;
+        cx.now < round.started + half.min(it.timeout * 2)
+    })
+}
+
+/// Whether a request waits even for nodes that were late before.
+fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) -> bool {
+    if request.adopts.is_some() {
+        // Only the nodes with the detached lock can grant it. But a young key may belong to a second adoption, which waits too.
+        let held = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
+        return held.is_empty() || has_only_old_keys(history, round, request.ttl);
+    }
+    // a single try has no later round, and an old key on a minority of the nodes must not make it fail
+    request.wait == Wait::Try && has_only_old_keys(history, round, request.ttl)
+}
+
+/// Whether other owners block nodes of a round, and all their keys are old. A young key may belong to another try that waits for a
+/// slow node. If tries waited behind each other, a series of them could block a free lock without end.
+fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
+    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
+    let is_old = |node| match history.refusals.of(node).map(|it| &it.problem) {
+        Some(Problem::Held(left)) => left.is_none_or(|left| !young.contains(&left)),
+        _ => false,
+    };
+    !round.held_on().is_empty() && round.held_on().iter().all(is_old)
 }
 
 #[cfg(test)]
