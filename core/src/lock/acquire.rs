@@ -1,5 +1,13 @@
-//! How a lock is acquired: rounds of votes. The pauses between them are in [`wait`](super::wait), and the reasons of a failure
-//! in [`failure`](super::failure).
+//! How a lock is acquired: rounds of votes.
+//!
+//! ```text
+//! ask_nodes ─> open_round ─> on_answer ─> decide ─┬─> win_round ─> lease
+//!     ^                                           └─> lose_round ─┬─> fail
+//!     └────────────────── at once, or after a pause ──────────────┘
+//! ```
+//!
+//! The pauses are in [`wait`](super::wait), and the reasons of a failure in [`failure`](super::failure). The
+//! [`history`](super::history) decides whether a round is repeated at once.
 //!
 //! # Without a script
 //!
@@ -50,10 +58,6 @@ use crate::wire::reply::{AcquireReply, CommandError};
 /// takes more if other clients take and release the lock at the same time.
 const MOST_REPEATS: u32 = 8;
 
-/// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
-/// other clients have about the same deadline.
-const FAIR_ROUNDS: u32 = 16;
-
 /// A lock that a caller has asked for, until it is granted or fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Acquisition {
@@ -63,7 +67,7 @@ pub(crate) struct Acquisition {
     /// Its rank among the locks that wait for a latch: when it last lost a round, or else when it was requested.
     pub(crate) waits_since: Instant,
     /// When the request reached the core. That is later than `requested` if an adapter has passed it on.
-    received: Instant,
+    pub(super) received: Instant,
     /// `None` without fair queues.
     pub(crate) places: Option<Places>,
     pub(crate) state: State,
@@ -132,7 +136,7 @@ impl RetryPlan {
     }
 
     /// Whether the lock waits for a latch; see [`Acquisition::sleep`].
-    fn is_asleep(&self) -> bool {
+    pub(super) fn is_asleep(&self) -> bool {
         self.at == Instant::NEVER && !self.no_room
     }
 }
@@ -215,16 +219,6 @@ impl Acquisition {
         }
     }
 
-    /// Whether the lock waits for other locks of this client. An adoption does not, because they are waiting for that very lock.
-    pub(crate) fn waits_in_client(&self) -> bool {
-        self.request.wait != Wait::Try && self.request.adopts.is_none()
-    }
-
-    /// Whether the lock may start a round only if it has the latch of each of its keys.
-    pub(crate) fn needs_latches(&self) -> bool {
-        self.request.keys.are_several() && self.waits_in_client()
-    }
-
     /// Whether it has lost a round, or has inherited a lost round from the lock before it in the queue.
     pub(crate) fn has_lost_round(&self) -> bool {
         self.history().last_round.is_some()
@@ -234,45 +228,6 @@ impl Acquisition {
     pub(crate) fn has_met_rival(&self) -> bool {
         let last = self.history().last_round;
         last.is_some_and(|round| round.first_rival().is_some())
-    }
-
-    /// Whether the lock can let other clients go first until this time. That may take at most a quarter of its time.
-    pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
-        let latest = self.requested + until.duration_since(now) * 4;
-        now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
-    }
-
-    /// Whether the lock waits until the nodes have room for its round.
-    pub(super) const fn waits_for_room(&self) -> bool {
-        matches!(self.state, State::BackingOff(plan) if plan.no_room)
-    }
-
-    /// Whether the lock must repeat its last round, and waits until the nodes have room for that.
-    pub(super) fn repeat_waits_for_room(&self) -> bool {
-        self.waits_for_room() && self.history().repeats > 0
-    }
-
-    /// Lets the timer start the next round.
-    pub(crate) const fn pause_until(&mut self, at: Instant) {
-        self.state = State::BackingOff(RetryPlan::at(at));
-    }
-
-    /// Waits for a latch. From now on, an earlier outage is not the reason why the lock has to wait.
-    pub(crate) fn sleep(&mut self) {
-        if let Some(history) = &mut self.history {
-            history.last_round.take_if(|it| it.refused.is_empty());
-        }
-        self.pause_until(Instant::NEVER);
-    }
-
-    /// Returns true if the lock waits for a latch. Then it needs no messages, because it asks the nodes when it gets the latch.
-    pub(crate) fn stop_listening_if_asleep(&mut self) -> bool {
-        let is_asleep = matches!(self.state, State::BackingOff(plan) if plan.is_asleep());
-        if is_asleep {
-            let nodes = core::mem::take(&mut self.pushed_by);
-            self.expect_no_release(nodes);
-        }
-        is_asleep
     }
 
     /// Starts a round, or asks for the latches that it needs.
@@ -293,7 +248,7 @@ impl Acquisition {
     }
 
     /// As [`ask_nodes`](Self::ask_nodes), for a round that `ends` at this time.
-    fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
+    pub(super) fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         // a repeated round goes before later requests, and keeps the lead of its token
@@ -320,41 +275,6 @@ impl Acquisition {
             cx.nodes.silent = NodeSet::EMPTY;
         }
         self.open_round(cx, ends, Contest::of(began), None)
-    }
-
-    /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
-    /// first lock in line is always about to give up, and no round would win.
-    pub(crate) fn on_room(&mut self, cx: &mut Context) -> Next {
-        let State::BackingOff(plan) = self.state else {
-            return Next::Stay;
-        };
-        // Start no round that will probably end too late. But one slow round may be an exception, so a lock with half of its time
-        // left always starts one.
-        let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
-        if plan.at < cx.now + needed {
-            return Next::Stay;
-        }
-        match self.request.wait {
-            // a single try takes no longer than one round, including its wait for busy nodes
-            Wait::Try => self.ask_nodes_until(cx, plan.at),
-            Wait::Forever | Wait::Until(_) => self.start_round(cx),
-        }
-    }
-
-    /// Whether the lock would give up before it can be granted. This is true only in the last fifth of its time, because the last
-    /// round may have been slow during an outage that is over.
-    pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
-        let waited = cx.now.duration_since(self.requested);
-        let rounds = self.places.map_or(2, |_| FAIR_ROUNDS);
-        self.request.wait.deadline() <= cx.now + (cx.round_took * rounds).min(waited / 4)
-    }
-
-    /// Whether the lock has waited in the client for long, and has only just begun to ask the nodes. Fair queues do not count,
-    /// because they promise an order.
-    pub(crate) fn has_just_got_its_turn(&self, cx: &Context) -> bool {
-        let is_first_round = self.attempt == 1 && self.places.is_none();
-        let has_waited = |round: Round| self.received + cx.round_took * 2 < round.started;
-        is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
 
     /// Takes the lock over from another lock of this client, which ends with this release.
@@ -743,25 +663,6 @@ impl Acquisition {
         }
     }
 
-    /// Whether a lost round stays open, because other nodes of a cluster may still give it a voter.
-    fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
-        if !cx.topology.is_cluster() {
-            return false;
-        }
-        let owner = cx.topology.voters(self.request.keys.first());
-        let is_guess = owner != Some(round.group.voters) && !round.redirects.any();
-        round.group.voters.iter().any(|node| {
-            if let Some(Problem::Quarantined(_)) = cx.nodes.problem(node, cx.now) {
-                // a seed in quarantine does not vote, but it will name the primary of the slot
-                return round.asked.is_empty() && owner.is_none();
-            }
-            // this seed may have left the cluster, and another one will name the primary
-            let refusal = self.history().refusals.of(node).map(|it| &it.problem);
-            let is_down = matches!(refusal, Some(Problem::Server(it)) if it.is_cluster_down());
-            is_down && is_guess && cx.nodes.members.len() > 1
-        })
-    }
-
     /// A quorum has granted the lock.
     fn win_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let is_late = cx.clock_went_back.is_some_and(|at| round.started <= at);
@@ -1022,7 +923,10 @@ impl Acquisition {
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
+}
 
+/// In a cluster, the node that votes can change during a round.
+impl Acquisition {
     /// The slots of a cluster have moved. An open round asks the new node of the slot, unless another node has named a different
     /// one. A lock that waits for this node tries again.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) -> Next {
@@ -1074,5 +978,24 @@ impl Acquisition {
         let fresh = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
+    }
+
+    /// Whether a lost round stays open, because other nodes of a cluster may still give it a voter.
+    fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
+        if !cx.topology.is_cluster() {
+            return false;
+        }
+        let owner = cx.topology.voters(self.request.keys.first());
+        let is_guess = owner != Some(round.group.voters) && !round.redirects.any();
+        round.group.voters.iter().any(|node| {
+            if let Some(Problem::Quarantined(_)) = cx.nodes.problem(node, cx.now) {
+                // a seed in quarantine does not vote, but it will name the primary of the slot
+                return round.asked.is_empty() && owner.is_none();
+            }
+            // this seed may have left the cluster, and another one will name the primary
+            let refusal = self.history().refusals.of(node).map(|it| &it.problem);
+            let is_down = matches!(refusal, Some(Problem::Server(it)) if it.is_cluster_down());
+            is_down && is_guess && cx.nodes.members.len() > 1
+        })
     }
 }

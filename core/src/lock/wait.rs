@@ -1,4 +1,4 @@
-//! How long a lock waits after a lost round, and what wakes it.
+//! How long a lock waits before its next round, and what wakes it.
 //!
 //! ```text
 //! the leases of other owners may have ended ──┐
@@ -13,9 +13,10 @@ use core::time::Duration;
 
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::context::Context;
-use super::round::Vote;
+use super::round::{Round, Vote};
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::request::Wait;
 use crate::time::Instant;
 
 /// Added to the end of another owner's lease. A key still exists in the millisecond in which it expires (Redis expires at `now >
@@ -39,6 +40,10 @@ const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
 const FREE_ROUNDS: u32 = 8;
+
+/// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
+/// other clients have about the same deadline.
+const FAIR_ROUNDS: u32 = 16;
 
 impl Acquisition {
     /// Waits for the next round after a lost one.
@@ -278,6 +283,93 @@ impl Acquisition {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         let missing = cx.nodes.late_at(cx.now).union(refusing);
         group.suffices_with(cx.nodes.granting.difference(missing))
+    }
+}
+
+/// Waiting inside the client: in a key queue, for latches, or for room on the nodes.
+impl Acquisition {
+    /// Whether the lock waits for other locks of this client. An adoption does not, because they are waiting for that very lock.
+    pub(crate) fn waits_in_client(&self) -> bool {
+        self.request.wait != Wait::Try && self.request.adopts.is_none()
+    }
+
+    /// Whether the lock can let other clients go first until this time. That may take at most a quarter of its time.
+    pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
+        let latest = self.requested + until.duration_since(now) * 4;
+        now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
+    }
+
+    /// Whether the lock would give up before it can be granted. This is true only in the last fifth of its time, because the last
+    /// round may have been slow during an outage that is over.
+    pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
+        let waited = cx.now.duration_since(self.requested);
+        let rounds = self.places.map_or(2, |_| FAIR_ROUNDS);
+        self.request.wait.deadline() <= cx.now + (cx.round_took * rounds).min(waited / 4)
+    }
+
+    /// Whether the lock has waited in the client for long, and has only just begun to ask the nodes. Fair queues do not count,
+    /// because they promise an order.
+    pub(crate) fn has_just_got_its_turn(&self, cx: &Context) -> bool {
+        let is_first_round = self.attempt == 1 && self.places.is_none();
+        let has_waited = |round: Round| self.received + cx.round_took * 2 < round.started;
+        is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
+    }
+
+    /// Lets the timer start the next round.
+    pub(crate) const fn pause_until(&mut self, at: Instant) {
+        self.state = State::BackingOff(RetryPlan::at(at));
+    }
+
+    /// Whether the lock may start a round only if it has the latch of each of its keys.
+    pub(crate) fn needs_latches(&self) -> bool {
+        self.request.keys.are_several() && self.waits_in_client()
+    }
+
+    /// Waits for a latch. From now on, an earlier outage is not the reason why the lock has to wait.
+    pub(crate) fn sleep(&mut self) {
+        if let Some(history) = &mut self.history {
+            history.last_round.take_if(|it| it.refused.is_empty());
+        }
+        self.pause_until(Instant::NEVER);
+    }
+
+    /// Returns true if the lock waits for a latch. Then it needs no messages, because it asks the nodes when it gets the latch.
+    pub(crate) fn stop_listening_if_asleep(&mut self) -> bool {
+        let is_asleep = matches!(self.state, State::BackingOff(plan) if plan.is_asleep());
+        if is_asleep {
+            let nodes = core::mem::take(&mut self.pushed_by);
+            self.expect_no_release(nodes);
+        }
+        is_asleep
+    }
+
+    /// Whether the lock waits until the nodes have room for its round.
+    pub(super) const fn waits_for_room(&self) -> bool {
+        matches!(self.state, State::BackingOff(plan) if plan.no_room)
+    }
+
+    /// Whether the lock must repeat its last round, and waits until the nodes have room for that.
+    pub(super) fn repeat_waits_for_room(&self) -> bool {
+        self.waits_for_room() && self.history().repeats > 0
+    }
+
+    /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
+    /// first lock in line is always about to give up, and no round would win.
+    pub(crate) fn on_room(&mut self, cx: &mut Context) -> Next {
+        let State::BackingOff(plan) = self.state else {
+            return Next::Stay;
+        };
+        // Start no round that will probably end too late. But one slow round may be an exception, so a lock with half of its time
+        // left always starts one.
+        let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
+        if plan.at < cx.now + needed {
+            return Next::Stay;
+        }
+        match self.request.wait {
+            // a single try takes no longer than one round, including its wait for busy nodes
+            Wait::Try => self.ask_nodes_until(cx, plan.at),
+            Wait::Forever | Wait::Until(_) => self.start_round(cx),
+        }
     }
 }
 
