@@ -27,6 +27,9 @@ use crate::runtime::{Runtime, Stream, within};
 /// How long the TLS handshake may take. A server without TLS may never answer it.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The errors of a write after the server has closed the connection.
+const HUNG_UP: [io::ErrorKind; 2] = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
+
 /// The reason for a timeout of the TLS handshake.
 const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may \
     drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
@@ -202,9 +205,18 @@ impl Tls {
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
         let connector = TlsConnector::from(self.config().map_err(io::Error::other)?);
-        let connecting = connector.connect(name, Plain(stream));
+        let connecting = connector.connect(
+            name,
+            Plain {
+                stream,
+                in_handshake: true,
+            },
+        );
         match within(runtime, PATIENCE, connecting).await.flatten() {
-            Ok(stream) => Ok(Box::new(Encrypted::new(stream))),
+            Ok(mut stream) => {
+                stream.get_mut().0.in_handshake = false;
+                Ok(Box::new(Encrypted::new(stream)))
+            }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 Err(io::Error::other(NO_ANSWER))
             }
@@ -378,7 +390,10 @@ fn explained(error: io::Error) -> io::Error {
 }
 
 /// The stream of a runtime, with the interface that rustls needs.
-struct Plain(Box<dyn Stream>);
+struct Plain {
+    stream: Box<dyn Stream>,
+    in_handshake: bool,
+}
 
 impl AsyncRead for Plain {
     fn poll_read(
@@ -386,7 +401,7 @@ impl AsyncRead for Plain {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_read(cx, buffer)
+        self.stream.poll_read(cx, buffer)
     }
 }
 
@@ -396,7 +411,11 @@ impl AsyncWrite for Plain {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, bytes)
+        Poll::Ready(match ready!(self.stream.poll_write(cx, bytes)) {
+            // The server has hung up. The handshake must go on to its next read, which finds the reason or fails too.
+            Err(error) if self.in_handshake && HUNG_UP.contains(&error.kind()) => Ok(bytes.len()),
+            written => written,
+        })
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -483,7 +502,10 @@ mod tests {
             error,
             sent: Arc::clone(&sent),
         };
-        let buffer = BufWriter::new(Plain(Box::new(socket)));
+        let buffer = BufWriter::new(Plain {
+            stream: Box::new(socket),
+            in_handshake: false,
+        });
         (Encrypted::new(buffer), sent)
     }
 

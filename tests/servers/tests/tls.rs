@@ -22,9 +22,8 @@ use futures_rustls::pki_types::pem::PemObject;
 use futures_rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use futures_rustls::rustls::server::WebPkiClientVerifier;
 use futures_rustls::rustls::{RootCertStore, ServerConfig};
-use quorlock_driver::{Backoff, Builder, Client, Timing, Tls, Verdict};
+use quorlock_driver::{Backoff, Builder, Client, Problem, Timing, Tls, Verdict};
 use quorlock_tests::certificates::{Certificates, Flaw};
-use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::ports;
@@ -324,19 +323,24 @@ fn each_wrong_setting_is_named() {
     assert!(block_on(client.ready(SOON)).is_ok());
 }
 
-/// If the server hangs up while the client still writes its handshake, that attempt reports only a broken pipe.
+/// In some attempts, the server hangs up while the client still writes its handshake.
 #[test]
-fn with_tls_1_2_some_attempts_name_the_missing_client_certificate() {
+fn with_tls_1_2_each_attempt_names_the_missing_client_certificate() {
     let (certificates, port) = (Certificates::new(None), ports::free());
     let options = Options::new().with_line("tls-protocols TLSv1.2");
     let _server = start(&certificates.secure(options, port));
     let tls = Tls::new().ca(&certificates.read("ca.pem")).unwrap();
     let url = format!("rediss://127.0.0.1:{port}");
-    let client = build(quorlock_tokio::builder(), &url, tls);
-    wait_until("the advice", || {
-        let problem = client.nodes().remove(0).problem;
-        problem.is_some_and(|it| it.to_string().contains("may need a client certificate"))
-    });
+    for _ in 0..100 {
+        let client = build(quorlock_tokio::builder(), &url, tls.clone());
+        let mut watch = client.watch_nodes();
+        let problem = || client.nodes().remove(0).problem.unwrap();
+        while problem() == Problem::Connecting {
+            block_on(watch.changed()).unwrap();
+        }
+        let said = problem().to_string();
+        assert!(said.contains("may need a client certificate"), "{said}");
+    }
 }
 
 /// The test runs itself again, in a process that finds no authorities of the system.
