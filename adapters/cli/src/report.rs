@@ -202,8 +202,11 @@ impl ReleasedLine {
         extensions: u64,
     ) -> Self {
         let release = &part.told;
+        // in a cluster, an open release may have gone on to another node
+        let may_be_open =
+            matches!(release.verdict, Verdict::Unverified { .. }) && !unconfirmed.is_empty();
         let node = |(node, verdict): (&str, NodeVerdict)| {
-            let has_answered = !unconfirmed.iter().any(|name| name == node);
+            let has_answered = !may_be_open && !unconfirmed.iter().any(|name| name == node);
             let mut errors = release.errors.iter();
             let error = errors.find(|(name, _)| !has_answered && name == node);
             NodeVerdictLine {
@@ -600,12 +603,31 @@ fn utc(millis: u64) -> impl Display {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use quorlock_embedded::{Server, ServerConfig};
+    use quorlock_groups::MultiRequest;
     use serde_json::{Value, json};
 
     use super::*;
 
     fn keys(keys: &[&'static str]) -> KeyNames {
         KeyNames(Keys::new(keys.iter().copied()).unwrap())
+    }
+
+    /// While a slot moves, a release goes back and forth between two nodes. So its report and `close` may name different ones.
+    #[tokio::test]
+    async fn a_release_that_has_moved_to_another_node_is_not_confirmed() {
+        let server = Server::start(ServerConfig::default(), "127.0.0.1:0").unwrap();
+        let builder = quorlock_tokio::builder().nodes([format!("redis://{}", server.address())]);
+        let client = builder.unwrap().build().unwrap();
+        let request = MultiRequest::new([client.lock("key")]);
+        let guard = request.try_acquire().await.unwrap();
+        server.freeze();
+        let part = guard.release().await.parts.remove(0);
+        for (unconfirmed, verdict) in [(&["other:1".to_owned()][..], "unknown"), (&[], "confirmed")]
+        {
+            let mut line = ReleasedLine::new(&part, unconfirmed, Duration::ZERO, 0);
+            assert_eq!(line.nodes.remove(0).verdict, verdict);
+        }
     }
 
     fn acquired() -> RunEvent {
