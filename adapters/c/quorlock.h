@@ -29,10 +29,11 @@ enum quorlock_what {
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
     QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client. A server grants
                               * nothing in its first 11 s. `quorlock status` shows why a server does not vote */
-    QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock. `at` may have
-                              * passed; it is 0 if the lock has ended early, for example because its key was deleted */
+    QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock. `at` is at most
+                              * 10 ms ahead, and may have passed. It is 0 if the lock has ended early, for example because
+                              * its key was deleted */
     QUORLOCK_RELEASED,       /* `lock` was released. `at` is UINT64_MAX if no majority of nodes has the key any more.
-                              * It is 0 if the lock had ended before, for example because its key was deleted: then
+                              * It is 0 after QUORLOCK_LOST, or if the release finds the key gone. In both cases,
                               * another client may have held it during your work. (If a node is silent or a connection
                               * breaks, the client may not notice a deleted key.) Otherwise too few nodes have answered,
                               * and the key may stay until `at` */
@@ -59,7 +60,8 @@ void quorlock_free(struct quorlock *client);
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. If servers refuse the login and too few others are left, requests for locks fail at
- * once. Requests may still fail for about 2 s after you have set the right password. */
+ * once, or after 30 s if an earlier login has succeeded, because the password may be changing.
+ * Requests may still fail for about 2 s after you have set the right password. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.

@@ -135,8 +135,10 @@ int main(int argc, char **argv) {
     for (int node = 0; node < MAX_NODES; node++)
         sockets[node].fd = -1;
     struct quorlock *client = quorlock_new((const char *const *)argv + 5, (size_t)count, random, now());
-    if (!client)
+    if (!client) {
+        fprintf(stderr, "an address is not valid, or is given twice\n");
         return 64;
+    }
     const char *password = getenv("REDIS_PASSWORD");
     for (int node = 0; password && node < count; node++)
         if (quorlock_login(client, now(), (uint32_t)node, NULL, password))
@@ -153,8 +155,10 @@ int main(int argc, char **argv) {
             hang_up((int)next.node);
             continue;
         case QUORLOCK_WRITE:
-            /* a failed write is followed by a failed read */
-            quorlock_write(client, next.conn, sink, &sockets[next.node]);
+            if (quorlock_write(client, next.conn, sink, &sockets[next.node]) < 0) {
+                quorlock_disconnected(client, now(), next.conn, "a write has failed");
+                hang_up((int)next.node);
+            }
             continue;
         case QUORLOCK_ACQUIRED:
             number = load(path);

@@ -82,14 +82,12 @@ unsafe extern "C" fn quorlock_new(
 ) -> Option<Box<CoreClient>> {
     // SAFETY: the caller passes `count` names
     let names = unsafe { items(names, count) };
-    if names.iter().any(|name| name.is_null()) {
-        return None;
-    }
     let nodes = names.iter().map(|name| {
         // SAFETY: each name ends with a zero byte
-        let name = unsafe { CStr::from_ptr(*name) };
-        NodeConfig::new(name.to_string_lossy())
+        let name = unsafe { text(*name) };
+        name.ok()?.map(NodeConfig::new)
     });
+    let nodes: Vec<_> = nodes.collect::<Option<_>>()?;
     let (id, seed) = random?.split_at(16);
     let id = ClientId::from_random(id.try_into().ok()?);
     let seed = u64::from_ne_bytes(seed.try_into().ok()?);
@@ -349,6 +347,14 @@ mod tests {
                 _ => return next,
             }
         }
+    }
+
+    #[test]
+    fn a_name_must_be_utf_8() {
+        let name = c"\xff".as_ptr();
+        // SAFETY: one name, and 24 bytes
+        let client = unsafe { quorlock_new(&raw const name, 1, Some(&RANDOM), 0) };
+        assert!(client.is_none());
     }
 
     /// Another client may hold the lock already, so the holder must not work on until the end of the validity.
