@@ -13,7 +13,7 @@ use super::{CoreClient, Output};
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots::SlotMap;
-use crate::cluster::slots_reply::{self, SlotRange};
+use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::nodes::NodeState;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -139,14 +139,41 @@ impl CoreClient {
         }
     }
 
-    /// A node has answered the question for the slots; `ranges` is empty if the answer has no map.
-    pub(super) fn on_slots(&mut self, node: NodeId, ranges: Vec<SlotRange>) {
+    /// Returns the reply if the client believes its map, and an empty reply otherwise. In that case the node may have left the
+    /// cluster, so the client may connect to its seeds.
+    pub(super) fn check_map(&mut self, node: NodeId, reply: SlotsReply) -> SlotsReply {
+        let ready = self.ready_nodes().difference(node.into());
+        let Some(cluster) = &mut self.cluster else {
+            return reply;
+        };
+        let others = cluster
+            .owners
+            .intersection(ready)
+            .difference(cluster.in_trouble);
+        if !reply.ranges.is_empty() {
+            if cluster.believes(node, &reply, !others.is_empty()) {
+                cluster.in_trouble.remove(node);
+                cluster.ignored_maps = 0;
+                return reply;
+            }
+            cluster.ignored_maps += 1;
+        }
+        // ask the other primaries first, because a seed may have left the cluster long ago
+        let is_repeated = !cluster.in_trouble.insert(node);
+        if others.is_empty() || is_repeated {
+            self.find_seeds();
+        }
+        SlotsReply::default()
+    }
+
+    /// A node has answered the question for the slots. `reply` is empty if the answer has no usable map.
+    pub(super) fn on_slots(&mut self, node: NodeId, reply: SlotsReply) {
         let ready = self.ready_nodes();
         let Some(cluster) = &mut self.cluster else {
             return;
         };
         // the client has asked another node since, which may know more; but all locks wait for the first map
-        let is_first = cluster.owners.is_empty() && !ranges.is_empty();
+        let is_first = cluster.owners.is_empty() && !reply.ranges.is_empty();
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
         if is_overtaken && !is_first {
             return;
@@ -163,7 +190,7 @@ impl CoreClient {
             cluster.due = Instant::NEVER;
         }
         let mut map = SlotMap::new();
-        for range in ranges {
+        for range in reply.ranges {
             let primary = match range.primary {
                 Some(endpoint) => self.find(endpoint),
                 // the client may still reach that primary
@@ -179,7 +206,7 @@ impl CoreClient {
         if let Some(cluster) = &mut self.cluster
             && !owners.is_empty()
         {
-            cluster.owners = owners;
+            (cluster.owners, cluster.ids) = (owners, reply.ids);
             self.locks.set_slots(self.locks.cx.now, map);
             let others = self.locks.cx.nodes.members.difference(owners.union(seeds));
             if !is_old {
@@ -254,6 +281,7 @@ impl CoreClient {
             self.locks.cx.remove_node(node);
             if let Some(cluster) = &mut self.cluster {
                 cluster.doubtful.remove(node);
+                cluster.in_trouble.remove(node);
             }
         }
         all

@@ -8,7 +8,7 @@ use quorlock_resp::Value;
 use super::{AFTER_MISS, CoreClient};
 use crate::cluster::Cluster;
 use crate::cluster::redirect::Redirect;
-use crate::cluster::slots_reply::SlotRange;
+use crate::cluster::slots_reply::SlotsReply;
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::connection::{Received, SessionError};
 use crate::locks::Locks;
@@ -81,16 +81,16 @@ impl CoreClient {
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
         }
-        if found.map_may_be_old {
+        if found.map_may_be_old
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.in_trouble.insert(node);
             // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
-        if let Some(ranges) = found.slots {
-            if ranges.is_empty() {
-                // the node may have left the cluster
-                self.find_seeds();
-            }
-            self.on_slots(node, ranges);
+        if let Some(reply) = found.slots {
+            let reply = self.check_map(node, reply);
+            self.on_slots(node, reply);
         }
     }
 
@@ -136,7 +136,7 @@ struct Found {
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
     /// The answer to the question for the slots; empty if it could not be read.
-    slots: Option<Vec<SlotRange>>,
+    slots: Option<SlotsReply>,
     /// The node is of no use for a while.
     refused: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -195,7 +195,9 @@ impl Reader<'_> {
                 }
             }
             Received::Reply(NodeRequest::Slots, value, _) => {
-                self.found.slots = self.cluster.map(|it| it.slots(node, value));
+                self.found.slots = self
+                    .cluster
+                    .map(|it| it.slots(node, value).unwrap_or_default());
             }
         }
     }

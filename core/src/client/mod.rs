@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Endpoint;
+use crate::cluster::slots_reply::SlotsReply;
 use crate::config::{Config, ConfigError, Credentials};
 use crate::connection::health::{Link, LinkDuty, LinkPhase, NodeRequest};
 use crate::event::{Event, LeaseLostCause, LockId, Warning};
@@ -832,7 +833,7 @@ impl CoreClient {
                         self.lose_command(node, command);
                     }
                 }
-                NodeRequest::Slots => self.on_slots(node, Vec::new()),
+                NodeRequest::Slots => self.on_slots(node, SlotsReply::default()),
             }
         }
     }

@@ -6,18 +6,22 @@ pub(crate) mod slots;
 pub(crate) mod slots_reply;
 pub(crate) mod topology;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorlock_resp::Value;
 
 use endpoint::Endpoint;
 use redirect::Redirect;
-use slots_reply::SlotRange;
+use slots_reply::SlotsReply;
 
 use crate::config::ClusterConfig;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::time::Instant;
+
+/// If the client has ignored this many maps in a row and has no other primary to ask, it concludes that all nodes were replaced.
+/// That usually takes a few seconds, in which the seeds can answer.
+const MOST_IGNORED: usize = 8;
 
 /// What the client knows of the cluster.
 #[derive(Debug)]
@@ -27,6 +31,12 @@ pub(crate) struct Cluster {
     pub(crate) endpoints: Vec<Endpoint>,
     /// Nodes that have slots, as far as we know.
     pub(crate) owners: NodeSet,
+    /// The ids of all nodes in the map that the client uses.
+    pub(crate) ids: BTreeSet<Vec<u8>>,
+    /// Nodes that have answered `CLUSTERDOWN` or no usable map since their last usable one.
+    pub(crate) in_trouble: NodeSet,
+    /// How many maps the client has ignored since it last [believed](Self::believes) one.
+    pub(crate) ignored_maps: usize,
     /// Nodes that `ASK` has named, and until when they may have one of our keys. Such a node may have no slot yet.
     pub(crate) importing: BTreeMap<NodeId, Instant>,
     /// The node that was last asked for the map, and when.
@@ -50,6 +60,9 @@ impl Cluster {
             config,
             endpoints: Vec::new(),
             owners: NodeSet::EMPTY,
+            ids: BTreeSet::new(),
+            in_trouble: NodeSet::EMPTY,
+            ignored_maps: 0,
             importing: BTreeMap::new(),
             asked: None,
             due: Instant::NEVER,
@@ -74,9 +87,24 @@ impl Cluster {
         Redirect::read(error, self.endpoint(node)?)
     }
 
-    /// Reads the slots from a reply.
-    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Vec<SlotRange> {
-        let asked = self.endpoint(node);
-        asked.map_or_else(Vec::new, |asked| slots_reply::read(reply, asked))
+    /// Reads the slots from a reply; `None` if it makes no sense.
+    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Option<SlotsReply> {
+        slots_reply::read(reply, self.endpoint(node)?)
+    }
+
+    /// Whether the client may use a map. Its sender may have joined another cluster, or may have got the address of a former
+    /// primary. `has_others` says whether the client can still ask another primary.
+    pub(crate) fn believes(&self, node: NodeId, map: &SlotsReply, has_others: bool) -> bool {
+        let known = self.ids.intersection(&map.ids).count();
+        let is_seed = self
+            .endpoint(node)
+            .is_some_and(|it| self.config.seeds.contains(it));
+        // A single known id may be that of the sender, because a removed node keeps its id. But a small cluster has no more.
+        let is_familiar = known >= 2 || known * 2 >= self.ids.len();
+        // the client asks a seed without slots only if its own map may be the wrong one
+        if is_familiar || is_seed && !self.owners.contains(node) {
+            return true;
+        }
+        !has_others && (known > 0 || is_seed || self.ignored_maps >= MOST_IGNORED)
     }
 }

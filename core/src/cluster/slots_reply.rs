@@ -25,61 +25,56 @@ pub(crate) struct SlotRange {
     pub(crate) primary: Option<Endpoint>,
 }
 
-/// Reads the answer of a node that was reached at `asked`. It has no ranges if it makes no sense.
-/// There can be at most one range for each slot.
-pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Vec<SlotRange> {
-    let Value::Array(entries) = reply else {
-        return Vec::new();
-    };
-    let ranges = entries.take(usize::from(HashSlot::COUNT));
-    let ranges: Option<Vec<_>> = ranges.map(|entry| range(entry, asked)).collect();
-    let ranges = ranges.unwrap_or_default();
-    // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
-    let mut ids: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
-    for (port, id) in ranges.iter().filter_map(|(_, hostless)| *hostless) {
-        ids.entry(port).or_default().insert(id);
-    }
-    let is_shared = |(port, _)| ids.get(&port).is_some_and(|ids| ids.len() > 1);
-    let checked = ranges.into_iter().map(|(mut range, hostless)| {
-        if hostless.is_some_and(is_shared) {
-            range.primary = None;
-        }
-        range
-    });
-    checked.collect()
+/// What a node knows of its cluster. Empty if it knows no slots.
+#[derive(Debug, Default)]
+pub(crate) struct SlotsReply {
+    /// At most one for each slot.
+    pub(crate) ranges: Vec<SlotRange>,
+    /// The ids of all primaries and replicas.
+    pub(crate) ids: BTreeSet<Vec<u8>>,
 }
 
-/// The port and the id of a primary that announces no host.
-type Hostless<'a> = (u16, &'a [u8]);
+/// Reads the answer of a node that was reached at `asked`; `None` if it makes no sense. Each entry is `[first, last, primary, replica..]`.
+pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
+    let mut found = SlotsReply::default();
+    let mut ranges = Vec::new();
+    // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
+    let mut hostless: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
+    for entry in reply.as_items()?.take(usize::from(HashSlot::COUNT)) {
+        let mut parts = entry.as_items()?;
+        let first = slot(parts.next()?)?;
+        let last = slot(parts.next()?).filter(|last| first <= *last)?;
+        let (host, port, id) = node(parts.next()?)?;
+        if Endpoint::is_no_host(host) {
+            hostless.entry(port).or_default().insert(id);
+        }
+        ranges.push((first, last, host, port));
+        found.ids.insert(id.into());
+        found
+            .ids
+            .extend(parts.filter_map(node).map(|(_, _, id)| id.into()));
+    }
+    for (first, last, host, port) in ranges {
+        let is_shared = Endpoint::is_no_host(host) && hostless.get(&port)?.len() > 1;
+        let primary = Endpoint::told(host, port, asked).filter(|_| !is_shared);
+        found.ranges.push(SlotRange {
+            first,
+            last,
+            primary,
+        });
+    }
+    Some(found)
+}
 
-/// Reads `[first, last, [host, port, id, ..], replica..]`.
-fn range<'a>(entry: Value<'a>, asked: &Endpoint) -> Option<(SlotRange, Option<Hostless<'a>>)> {
-    let Value::Array(mut parts) = entry else {
-        return None;
-    };
-    let (first, last) = (slot(parts.next()?)?, slot(parts.next()?)?);
-    let Value::Array(mut primary) = parts.next()? else {
-        return None;
-    };
-    let host = primary.next()?;
-    let host = if let Value::Bulk(host) = host {
-        core::str::from_utf8(host).ok()?
-    } else {
-        // `cluster-preferred-endpoint-type unknown-endpoint`
-        (host == Value::Null).then_some("")?
-    };
-    let port = u16::try_from(integer(primary.next()?)?).ok()?;
-    let id = primary
-        .next()
-        .and_then(|id| id.as_bytes())
-        .unwrap_or_default();
-    let primary = Endpoint::told(host, port, asked);
-    let range = SlotRange {
-        first,
-        last,
-        primary,
-    };
-    (first <= last).then_some((range, Endpoint::is_no_host(host).then_some((port, id))))
+/// Reads `[host, port, id, ..]`. A missing host or id is empty.
+fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
+    let mut parts = entry.as_items()?;
+    let host = parts.next()?;
+    // null with `cluster-preferred-endpoint-type unknown-endpoint`
+    let host = host.as_str().or((host == Value::Null).then_some(""))?;
+    let port = u16::try_from(integer(parts.next()?)?).ok()?;
+    let id = parts.next().and_then(|id| id.as_bytes());
+    Some((host, port, id.unwrap_or_default()))
 }
 
 fn slot(value: Value<'_>) -> Option<HashSlot> {
@@ -101,13 +96,13 @@ mod tests {
         let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         let reply = reply.replace(' ', "\r\n") + "\r\n";
         let reply = decoder.decode(reply.as_bytes()).unwrap().unwrap();
-        let ranges = read(reply.value(), &Endpoint::new("seed", 7_000));
+        let reply = read(reply.value(), &Endpoint::new("seed", 7_000));
         let word = |it: &SlotRange| {
             let (first, last) = (it.first.number(), it.last.number());
             let primary = it.primary.as_ref().map(|it| format!("{it}"));
             format!("{first}-{last}={}", primary.unwrap_or_default())
         };
-        ranges.iter().map(word).collect()
+        reply.unwrap_or_default().ranges.iter().map(word).collect()
     }
 
     #[test]

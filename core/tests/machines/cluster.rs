@@ -1,5 +1,7 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
+use core::cell::Cell;
+
 use quorlock_core::{
     AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
     Ttl, Wait,
@@ -401,6 +403,127 @@ fn the_seeds_are_tried_again_if_most_slots_stay_out_of_reach() {
         assert_eq!(world.client.voters(b"foo"), Some(world.node("new").into()));
         assert_eq!(world.client.nodes().len(), 2, "{first}");
     }
+}
+
+/// A map in which these primaries have equal parts of the slots. Each word is a host of one letter, followed by the id of its node.
+fn map_with_ids(nodes: &str) -> String {
+    let count = nodes.split(' ').count();
+    let entry = |(place, node): (usize, &str)| {
+        let (first, last) = (place * 16_384 / count, (place + 1) * 16_384 / count - 1);
+        let (host, id) = node.split_at(1);
+        format!("*3 :{first} :{last} *3 $1 {host} :1 $1 {id} ")
+    };
+    let entries: String = nodes.split(' ').enumerate().map(entry).collect();
+    format!("*{count} {entries}").replace(' ', "\r\n")
+}
+
+/// The seeds are `s` and `a`, and `a` has named these primaries. The client is about to connect to the others, and to ask them.
+fn told_by_a(nodes: &str) -> World {
+    let mut world = World::new(&["s", "a"]);
+    world.connect("a");
+    world.to(0);
+    world.wants();
+    world.sent("a");
+    world.receive("a", &map_with_ids(nodes));
+    world
+}
+
+/// `b` was removed and reset. It knows no slots, or is in another cluster, with a new id or with its old one. That cluster would grant
+/// locks that are held. The other seed may be just as wrong, so the client must not ask it.
+#[test]
+fn a_removed_primary_does_not_lead_the_client_to_another_cluster() {
+    for of_b in [
+        World::slots(&[]),
+        map_with_ids("b9 x8"),
+        map_with_ids("b2 x8"),
+    ] {
+        let mut world = told_by_a("a1 b2 c3");
+        let tried = run_with_maps(&mut world, |host| match host {
+            "a" | "c" => Some(map_with_ids("a1 c3")),
+            _ => Some(of_b.clone()),
+        });
+        assert_eq!(tried, ["b", "c"]);
+        assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
+        assert_eq!(world.find("b"), None);
+    }
+}
+
+/// A node of another cluster has got the address of one primary, and the other one is dead. The seed still names both.
+#[test]
+fn the_map_of_another_cluster_is_ignored_as_long_as_a_seed_has_ours() {
+    let mut world = told_by_a("b2 d4");
+    let tried = run_with_maps(&mut world, |host| match host {
+        "b" => Some(map_with_ids("b9 x8")),
+        "s" => Some(map_with_ids("b2 d4")),
+        _ => None,
+    });
+    assert!(tried.iter().all(|host| host != "x"));
+}
+
+#[test]
+fn a_map_of_unknown_nodes_counts_if_there_is_no_other() {
+    for (first, alive, new, most_questions) in [
+        // the cluster was set up anew, on the same addresses or on others
+        ("a1 b2 c3", "abcn", "a7 b8 n9", 4),
+        ("b2", "sn", "n9", 2),
+        // all slots have moved to a new node, and the seeds are gone
+        ("b2", "bn", "n9", 10),
+        // one primary is left
+        ("b2 c3 n4", "n", "n4", 2),
+    ] {
+        let (mut world, questions) = (told_by_a(first), Cell::new(0));
+        run_with_maps(&mut world, |host| {
+            questions.update(|it| it + usize::from(alive.contains(host)));
+            alive.contains(host).then(|| map_with_ids(new))
+        });
+        assert_eq!(world.client.voters(b"foo"), Some(world.node("n").into()));
+        assert_eq!(world.client.nodes().len(), new.split(' ').count());
+        // each host is also called once when the client connects
+        assert!(
+            questions.get() <= most_questions + alive.len(),
+            "{alive}: {questions:?}"
+        );
+    }
+}
+
+/// `a` has left the cluster long ago. The other primaries in its map are dead, or were reset. The second case needs `s` to be
+/// asked before `a`: otherwise the map of `a` drops that seed again.
+#[test]
+fn a_client_with_a_stale_first_map_believes_its_other_seed() {
+    for others in [None, Some(World::slots(&[]))] {
+        let mut world = told_by_a("a1 b2 c3 d4");
+        let tried = run_with_maps(&mut world, |host| match host {
+            "a" => Some(map_with_ids("a1 b2 c3 d4")),
+            "d" => None,
+            "s" => Some(map_with_ids("s9")),
+            _ => others.clone(),
+        });
+        assert_eq!(world.client.nodes(), world.node("s").into(), "{tried:?}");
+    }
+}
+
+/// `a` was removed, and has become a cluster of its own. It must not get the last word only because it is a seed.
+#[test]
+fn the_last_of_two_primaries_is_believed_at_once() {
+    let mut world = told_by_a("a1 b2");
+    run_with_maps(&mut world, |host| {
+        Some(map_with_ids(if host == "a" { "a9" } else { "b2" }))
+    });
+    assert_eq!(world.client.nodes(), world.node("b").into());
+}
+
+/// An operator has given all slots to `b`. The client still reaches `a`, which is cut off.
+#[test]
+fn a_primary_whose_cluster_is_down_does_not_keep_the_client_from_a_new_map() {
+    let mut world = told_by_a("b2 c3 a1");
+    world.acquire("foo", Wait::Forever);
+    world.sent("a");
+    world.receive("a", "-CLUSTERDOWN The cluster is down\r\n");
+    world.connect("b");
+    world.to(50);
+    assert_eq!(world.sent("b"), SLOTS);
+    world.receive("b", &map_with_ids("b2"));
+    assert_eq!(world.client.voters(b"foo"), Some(world.node("b").into()));
 }
 
 /// An old seed might replace a good map, and that would cost the locks on the other primaries.
