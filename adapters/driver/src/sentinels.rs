@@ -80,6 +80,11 @@ impl fmt::Display for Sentinels {
 /// What the sentinels say, with the position of each one in [`Sentinels::sentinels`]. It never ends.
 type Answers = SelectAll<BoxStream<'static, (usize, io::Result<NamedPrimary>)>>;
 
+/// A sentinel has named another primary with a lower epoch. It has missed a failover, or was set up anew.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LowerEpoch(String);
+
 /// The primary that the sentinels have named, and the connections on which they will report a new one.
 pub(crate) struct PrimaryWatch {
     pub(crate) primary: NamedPrimary,
@@ -266,14 +271,27 @@ fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
 
 impl PrimaryWatch {
     /// Waits until a sentinel names another primary, and returns an error that says so. The new primary must have a higher
-    /// [`rank`], or the sentinel must have named ours before. Any other sentinel has probably missed a failover.
+    /// [`rank`], or a sentinel that named ours must have changed its answer. Any other sentinel has probably missed a failover.
     pub(crate) async fn moved(&mut self) -> io::Error {
+        // whether a sentinel has given up our primary, and none has named it since
+        let mut is_given_up = false;
         while let Some((place, answer)) = self.answers.next().await {
-            let Ok(named) = answer else { continue };
             let is_ours = |it: &NamedPrimary| it.endpoint == self.primary.endpoint;
-            let before = self.named.insert(place, named.clone());
+            let had_named_ours = self.named.get(&place).is_some_and(is_ours);
+            let named = match answer {
+                Ok(named) => named,
+                Err(error) => {
+                    // A lower epoch counts only after `REMEMBERED`. By then, another sentinel may be the first to answer.
+                    is_given_up |= had_named_ours && error.downcast::<LowerEpoch>().is_ok();
+                    continue;
+                }
+            };
+            self.named.insert(place, named.clone());
             let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
-            if !is_ours(&named) && (is_better || before.as_ref().is_some_and(is_ours)) {
+            let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
+            if is_ours(&named) {
+                is_given_up = false;
+            } else if is_better || had_named_ours || is_reset {
                 self.newest.choose(&named);
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
@@ -318,8 +336,10 @@ impl SentinelListener {
         }
         let answer = within(&*runtime, PATIENCE, self.ask()).await.flatten();
         self.must_pause = answer.is_err();
-        let answer = answer.and_then(|named| self.newest.check(named, runtime.now()));
-        answer.map_err(|error| io::Error::other(format!("sentinel {}: {error}", self.address)))
+        let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
+        let named = answer.map_err(|error| io::Error::other(explain(error)))?;
+        let checked = self.newest.check(named, runtime.now());
+        checked.map_err(|error| io::Error::other(LowerEpoch(explain(error))))
     }
 
     async fn ask(&mut self) -> io::Result<NamedPrimary> {
@@ -406,6 +426,8 @@ impl SentinelConnection {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[test]
@@ -424,6 +446,33 @@ mod tests {
             let now = start + Duration::from_secs(second);
             let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
             assert_eq!(checked.is_ok(), counts, "after {second} s");
+        }
+    }
+
+    /// Sentinels 1 and 2 have named our primary. After the answers in the table, sentinel 0 names another one with a lower epoch.
+    #[test]
+    fn a_lower_epoch_ends_a_connection_only_if_a_sentinel_has_given_up_its_primary() {
+        let named = |port| NamedPrimary {
+            endpoint: Endpoint::new("primary", port),
+            epoch: Some(port.into()),
+        };
+        let lower = || Err(io::Error::other(LowerEpoch(String::new())));
+        for (mut said, moves) in [
+            (vec![(1, lower())], true),
+            (vec![(1, lower()), (2, Ok(named(2)))], false),
+            (vec![(0, lower())], false),
+            (vec![(1, Err(io::Error::other("silent")))], false),
+        ] {
+            let case = format!("{said:?}");
+            said.push((0, Ok(named(1))));
+            let mut watch = PrimaryWatch {
+                primary: named(2),
+                named_by: Address::Unix("sentinel".into()),
+                answers: Answers::from_iter([stream::iter(said).boxed()]),
+                named: [(1, named(2)), (2, named(2))].into(),
+                newest: NewestPrimary::default(),
+            };
+            assert_eq!(watch.moved().now_or_never().is_some(), moves, "{case}");
         }
     }
 
