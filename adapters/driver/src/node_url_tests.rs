@@ -240,6 +240,7 @@ fn mistyped_separators_do_not_show_the_password() {
 }
 
 /// Each text that differs from `url` by one typo: a character is missing, or a punctuation mark is added or replaces one.
+#[cfg(feature = "tls")]
 fn typos(url: &str) -> impl Iterator<Item = String> {
     url.char_indices().flat_map(|(at, _)| {
         let (before, rest) = url.split_at(at);
