@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use quorlock_resp::Value;
+use quorlock_resp::{Items, Value};
 
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::slots::HashSlot;
@@ -40,8 +40,8 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
     let mut ranges = Vec::new();
     // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
     let mut hostless: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
-    for entry in reply.as_items()?.take(usize::from(HashSlot::COUNT)) {
-        let mut parts = entry.as_items()?;
+    for entry in array(reply)?.take(usize::from(HashSlot::COUNT)) {
+        let mut parts = array(entry)?;
         let first = slot(parts.next()?)?;
         let last = slot(parts.next()?).filter(|last| first <= *last)?;
         let (host, port, id) = node(parts.next()?)?;
@@ -68,13 +68,25 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
 
 /// Reads `[host, port, id, ..]`. A missing host or id is empty.
 fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
-    let mut parts = entry.as_items()?;
+    let mut parts = array(entry)?;
     let host = parts.next()?;
-    // null with `cluster-preferred-endpoint-type unknown-endpoint`
-    let host = host.as_str().or((host == Value::Null).then_some(""))?;
+    let host = if let Value::Bulk(host) = host {
+        core::str::from_utf8(host).ok()?
+    } else {
+        // `cluster-preferred-endpoint-type unknown-endpoint`
+        (host == Value::Null).then_some("")?
+    };
     let port = u16::try_from(integer(parts.next()?)?).ok()?;
     let id = parts.next().and_then(|id| id.as_bytes());
     Some((host, port, id.unwrap_or_default()))
+}
+
+/// Unlike [`Value::as_items`], this refuses sets and pushes.
+const fn array(value: Value<'_>) -> Option<Items<'_>> {
+    let Value::Array(items) = value else {
+        return None;
+    };
+    Some(items)
 }
 
 fn slot(value: Value<'_>) -> Option<HashSlot> {
@@ -136,6 +148,10 @@ mod tests {
         for reply in [
             ":1",
             "*1 :1",
+            "~1 *3 :0 :5 *3 $1 a :1 $2 id",
+            "*1 ~3 :0 :5 *3 $1 a :1 $2 id",
+            "*1 *3 :0 :5 ~3 $1 a :1 $2 id",
+            "*1 *3 :0 :5 *3 (7 :1 $2 id",
             "*1 *2 :0 :1",
             "*1 *3 :0 :16384 *3 $1 a :1 $2 id",
             "*1 *3 :-1 :5 *3 $1 a :1 $2 id",
