@@ -632,6 +632,7 @@ impl Acquisition {
         match round.decision() {
             Decision::Pending => Next::Stay,
             Decision::Lost if self.waits_for_cluster(cx, round) => Next::Stay,
+            Decision::Lost if waits_for_clocks(cx, round) => Next::Stay,
             Decision::Lost if adopts && adoption::needs_more_answers(round) => Next::Stay,
             Decision::Lost => self.lose_round(cx, *round),
             Decision::Won => self.win_round(cx, *round),
@@ -829,6 +830,19 @@ impl Acquisition {
         self.open_round(cx, ends, contest, Some(release))
     }
 
+    /// These nodes vote again, because their clocks only seemed wrong. An open round starts afresh: it may have ignored their
+    /// grants, or taken its token from a wrong clock.
+    pub(crate) fn on_clocks_cleared(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
+        if let State::Acquiring(round) = self.state
+            && !round.group.voters.intersection(nodes).is_empty()
+            && round.decision() != Decision::Won
+        {
+            self.release_round(cx, &round, false);
+            return self.ask_nodes_until(cx, round.ends);
+        }
+        Next::Stay
+    }
+
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
     /// giving them back to the detached owner.
     fn release_round(&self, cx: &mut Context, round: &Round, is_adopted: bool) {
@@ -923,6 +937,15 @@ impl Acquisition {
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
+}
+
+/// Whether a lost round stays open, because it needs nodes whose clocks seem wrong. Nodes that are still connecting may show that
+/// these clocks are right.
+fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
+    let others = cx.nodes.granting.union(round.awaited);
+    !round.awaited.is_empty()
+        && !round.group.suffices_with(others)
+        && round.group.suffices_with(others.union(cx.nodes.suspects()))
 }
 
 /// In a cluster, the node that votes can change during a round.

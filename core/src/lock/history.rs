@@ -64,16 +64,7 @@ impl History {
             && self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
         round.needs_higher_token()
             || was_too_high && self.counters.lower(cx, round.token)
-            || self.has_voter_back(cx, round)
             || self.has_lacked_room(cx, round)
-    }
-
-    /// Whether the round was lost because the grant of a node in quarantine did not count, and that node votes again. Its clock
-    /// may have seemed wrong only until a further node connected.
-    fn has_voter_back(&self, cx: &Context, round: &Round) -> bool {
-        self.is_lost_only_by(round, |it| {
-            matches!(it.problem, Problem::Quarantined(_)) && cx.nodes.granting.contains(it.node)
-        })
     }
 
     /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is

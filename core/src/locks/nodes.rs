@@ -55,6 +55,12 @@ impl Locks {
                     }
                 }
             }
+            let cleared = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
+            if !cleared.is_empty() {
+                for id in self.table.entries.ids() {
+                    self.acquiring(id, |lock, cx| lock.on_clocks_cleared(cx, cleared));
+                }
+            }
             for other in changed.difference(node.into()) {
                 self.on_node_change(other, None);
             }

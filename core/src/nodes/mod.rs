@@ -565,6 +565,15 @@ impl Nodes {
         found
     }
 
+    /// The nodes that do not vote only because their clocks differ from those that are known so far.
+    pub(crate) fn suspects(&self) -> NodeSet {
+        let is_suspect = |node: &NodeId| {
+            let entry = self.entries.get(node.index());
+            entry.is_some_and(|entry| entry.suspect.is_some())
+        };
+        self.connected.iter().filter(is_suspect).collect()
+    }
+
     /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
     /// Of only two clocks, [`take_apart`](Self::take_apart) suspects the one that is ahead, although the other one may be slow.
     fn take_cleared(&mut self, most: Duration) -> NodeSet {

@@ -597,12 +597,11 @@ fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
     world.acquire(Wait::Try);
     let to_right = world.command(Operation::Acquire);
     connect_ahead(&mut world, 0, 0, 9_999);
-    let to_slow = world.command(Operation::Acquire);
+    world.command(Operation::Acquire);
     world.answer(1, &to_right, Said::Done);
     connect_ahead(&mut world, 2, HOUR_US, 9_999);
-    world.command(Operation::Acquire);
-    world.answer(0, &to_slow, Said::Done);
-    world.command(Operation::Release);
+    // the slow node has not answered, and may be frozen
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
 }
 

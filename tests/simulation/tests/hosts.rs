@@ -1727,3 +1727,37 @@ fn a_frequent_job_is_marked_although_a_node_dies_right_after_its_mark() {
         job.is_marked(&release, ended, SECOND / 2).await
     }));
 }
+
+/// Each run of `quorlock run -n` is such a client. It knows only the clocks of the nodes that are connected so far.
+#[test]
+fn the_first_try_of_a_new_client_succeeds_with_any_two_bad_nodes_of_five() {
+    const HOUR: Duration = Duration::from_hours(1);
+    let kinds = ["ahead", "behind", "down", "far ahead", "frozen", "restarted"];
+    let pairs = kinds.iter().flat_map(|one| kinds.map(|other| [one, other]));
+    let pairs = pairs.filter(|[one, other]| one <= other);
+    let succeeds = |pair: &[&str; 2], seed| {
+        let world = Hosts::new(5, seed).rough();
+        (0..5).for_each(|node| world.set_ahead(node, HOUR));
+        for (node, kind) in pair.iter().enumerate() {
+            match *kind {
+                "ahead" => world.set_ahead(node, HOUR + INTERVAL),
+                "behind" => world.set_ahead(node, Duration::ZERO),
+                "down" => world.refuse(node, HOUR),
+                "far ahead" => world.set_ahead(node, HOUR * 2),
+                "frozen" => world.freeze(node, HOUR),
+                _ => world.restart_empty(node),
+            }
+        }
+        // the second client finds the counters that the first one has left
+        (0..2).all(|_| {
+            let (client, began) = (world.builder().build().unwrap(), world.time());
+            let tried = world.run(client.lock("key").try_acquire());
+            let took = world.time().saturating_sub(began);
+            let is_granted = tried.inspect_err(|error| println!("{pair:?}: {error}")).is_ok();
+            pass(&world, SECOND);
+            is_granted && took < SECOND
+        })
+    };
+    let failing: Vec<_> = pairs.filter(|pair| !always(|seed| succeeds(pair, seed))).collect();
+    assert!(failing.is_empty(), "{failing:?}");
+}
