@@ -434,7 +434,8 @@ impl Job {
         // both are boxed, to keep the future of a job small
         let done = Box::pin(async {
             let mut at = runtime.now() + self.step();
-            loop {
+            // the timers of a runtime that has ended may be ready at once
+            while !self.request.handle.state.lock().ended {
                 runtime.timer(at).await;
                 at = runtime.now() + self.step();
                 let status = self.within(self.step(), self.status(InspectFor::Mark));
@@ -444,6 +445,7 @@ impl Job {
                     return Some(status);
                 }
             }
+            None
         });
         let first = Box::pin(self.status(InspectFor::Mark));
         select(first, done).await.factor_first().0

@@ -12,14 +12,22 @@
 )]
 
 use core::future::poll_fn;
-use core::pin::pin;
+use core::net::SocketAddr;
+use core::pin::{Pin, pin};
+use core::sync::atomic::{AtomicI32, Ordering};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Instant;
+use std::{fmt, io};
 
 use fastrand::Rng;
-use quorlock_driver::{Bytes, Client, Fairness, FencingToken, Guard, Owner, Runtime, Ticket, Ttl};
+use quorlock_driver::{
+    AcquireError, Builder, Bytes, Client, Fairness, FencingToken, Guard, Owner, Runtime, Stream,
+    Task, Ticket, Timer, Ttl,
+};
+use quorlock_groups::{MultiRequest, Semaphore};
 use quorlock_simulation::{hosts::Hosts, sweep::seeds};
 use smol::future::{FutureExt, or, zip};
 
@@ -390,4 +398,90 @@ fn random_callers_get_what_the_driver_promises() {
     }
     println!("{grants} grants");
     assert!(grants >= seeds.end - seeds.start, "too few grants");
+}
+
+/// A runtime that ends in the middle of a caller's poll, as if another thread had dropped it. From then on, its timers are ready at
+/// once, like those of tokio.
+struct EndingRuntime {
+    world: Hosts,
+    task: Arc<Mutex<Option<Task>>>,
+    /// How many more timers the callers get before the end.
+    timers_left: AtomicI32,
+}
+
+#[async_trait::async_trait]
+impl Runtime for EndingRuntime {
+    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        self.world.connect_tcp(address).await
+    }
+
+    fn spawn(&self, task: Task) {
+        *self.task.lock().unwrap() = Some(task);
+        let task = Arc::clone(&self.task);
+        let run = poll_fn(move |cx| match &mut *task.lock().unwrap() {
+            Some(task) => task.poll(cx),
+            None => Poll::Ready(()),
+        });
+        self.world.spawn(run).detach();
+    }
+
+    fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
+        // the mutex is taken if the client's task asks for the timer
+        if let Ok(mut task) = self.task.try_lock()
+            && self.timers_left.fetch_sub(1, Ordering::Relaxed) == 0
+        {
+            *task = None;
+        }
+        let has_ended = self.timers_left.load(Ordering::Relaxed) < 0;
+        self.world.timer(if has_ended { self.now() } else { at })
+    }
+
+    fn now(&self) -> Instant {
+        self.world.now()
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for EndingRuntime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.world.fmt(f)
+    }
+}
+
+/// The world panics if a caller is in a busy loop.
+#[test]
+fn waiters_end_if_their_runtime_ends_during_their_poll() {
+    for (waiter, timers) in [("job", 12), ("semaphore", 12), ("parts", 1)] {
+        for timers_left in 0..timers {
+            let world = Hosts::new(1, 0);
+            let holder = world.builder().build().unwrap();
+            let _guard = world.run(holder.lock_all(["a", "b"]).acquire()).unwrap();
+            let runtime = EndingRuntime {
+                world: world.clone(),
+                task: Arc::default(),
+                timers_left: timers_left.into(),
+            };
+            let builder = Builder::new(|| Ok(Arc::new(runtime) as Arc<dyn Runtime>));
+            let client = builder.nodes(["127.0.0.1:1"]).unwrap().build().unwrap();
+            let error = world.run(async move {
+                let locks = |keys: [&str; 2]| keys.map(|key| client.lock(key));
+                match waiter {
+                    "job" => client.job("a").every(EVER).acquire_within(EVER).await.err(),
+                    "semaphore" => Semaphore::over(locks(["a", "b"]))
+                        .acquire_within(EVER)
+                        .await
+                        .err(),
+                    _ => MultiRequest::new(locks(["a", "free"]))
+                        .acquire_within(EVER)
+                        .await
+                        .err(),
+                }
+            });
+            let is_closed = matches!(error, Some(AcquireError::Closed));
+            assert!(is_closed, "{waiter}, {timers_left} timers: {error:?}");
+        }
+    }
 }
