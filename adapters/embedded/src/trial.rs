@@ -43,6 +43,11 @@ pub enum Mistake {
     /// The loop has ended without acquiring the lock.
     #[error("the loop has ended without acquiring the lock {0:?}")]
     NoLock(String),
+    /// The loop has not asked all nodes for the lock.
+    #[error(
+        "the second of three nodes never got the lock: give the client all nodes, and connect to each of them"
+    )]
+    MissingNode,
     /// The loop did not connect again after a connection was closed.
     #[error(
         "the lease ended {0:?} too early, after the node had closed the connection in the middle \
@@ -74,8 +79,8 @@ const FROZEN: Duration = Duration::from_secs(4);
 const SLACK: Duration = Duration::from_millis(500);
 
 /// Runs a loop with nodes that behave badly, and checks on the nodes what it does. The loop must draw a random client id,
-/// renew in time, connect again after a connection was closed, not wait for one frozen node of three, and release at once.
-/// This takes about 8 seconds.
+/// use more than one node, renew in time, connect again after a connection was closed, not wait for one frozen node of three,
+/// and release at once. This takes about 8 seconds.
 ///
 /// `run` must carry out a [`Trial`] from beginning to end. It may do so in another process.
 ///
@@ -108,13 +113,17 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
     // So far, the loop has renewed in time. If it is late with one frozen node, it must be waiting for that node.
     let servers = &start(3)?;
+    let mut has_second = false;
     let (seen, _) = with_thaw(servers, frozen, |_until_the_end| {
         try_once(&mut run, servers, LONG, |servers| {
-            await_second_node(servers);
+            has_second = await_second_node(servers);
             freeze_last(servers);
         })
     });
     seen?.check(LONG, |_| Mistake::WaitsForOneNode)?;
+    if !has_second {
+        return Err(Mistake::MissingNode);
+    }
     let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
         thread::sleep(SHORT);
         servers.iter().for_each(Server::cut_next_reply);
@@ -162,13 +171,17 @@ fn with_thaw<T>(
 }
 
 /// Waits until the second node has the lock. The loop may have got it from the other two first, and then it needs both of them
-/// to renew it.
-fn await_second_node(servers: &[Server]) {
+/// to renew it. Returns false if that takes longer than the lease.
+fn await_second_node(servers: &[Server]) -> bool {
     let (key, began) = (Bytes::from(KEY), Instant::now());
     let lacks_lock = |server: &Server| server.look(&key).is_none_or(|it| it.value.is_none());
-    while servers.get(1).is_some_and(lacks_lock) && began.elapsed() < LEASE {
+    while servers.get(1).is_some_and(lacks_lock) {
+        if began.elapsed() >= LEASE {
+            return false;
+        }
         thread::sleep(Duration::from_millis(1));
     }
+    true
 }
 
 fn start(nodes: u64) -> io::Result<Vec<Server>> {

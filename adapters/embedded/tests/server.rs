@@ -283,21 +283,20 @@ fn a_loop_that_panics_does_not_hang() {
     quorlock_embedded::try_loop(|_| panic!("a fault of the loop")).ok();
 }
 
-/// Tries a loop that calls `at` in each phase of a trial. It uses only the first node itself.
-fn try_with(at: impl Fn(&str, &Trial)) -> Result<(), Mistake> {
+/// Tries a loop that calls `at` in each phase of a trial. It uses at most this many `nodes` itself.
+fn try_with(nodes: usize, at: impl Fn(&str, &Trial)) -> Result<(), Mistake> {
     let mut runs = 0;
     quorlock_embedded::try_loop(|trial| {
         runs += 1;
         let (key, owner) = (trial.key.as_bytes(), format!("{runs}-1"));
         let send = |command: &[&[u8]]| {
-            let (mut first, mut bytes) = (
-                Client::connect(*trial.nodes.first().unwrap()),
-                BytesMut::new(),
-            );
-            encode::command(&mut bytes, command);
-            first.stream.write_all(&bytes).unwrap();
-            // the trial may cut the reply
-            first.stream.read_exact(&mut [0]).unwrap();
+            for node in trial.nodes.iter().take(nodes) {
+                let (mut client, mut bytes) = (Client::connect(*node), BytesMut::new());
+                encode::command(&mut bytes, command);
+                client.stream.write_all(&bytes).unwrap();
+                // the trial may cut the reply
+                client.stream.read_exact(&mut [0]).unwrap();
+            }
         };
         let lease = trial.lease.as_millis().to_string();
         let set: [&[u8]; 5] = [b"SET", key, owner.as_bytes(), b"PX", lease.as_bytes()];
@@ -322,7 +321,13 @@ fn blocking_in(phase: &str) -> Mistake {
             Client::connect(*node).call(&[b"PING"]);
         }
     };
-    try_with(block).unwrap_err()
+    try_with(2, block).unwrap_err()
+}
+
+#[test]
+fn a_loop_that_uses_only_its_first_node_is_noticed() {
+    let mistake = try_with(1, |_, _| {}).unwrap_err();
+    assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
 }
 
 #[test]
@@ -351,7 +356,7 @@ fn a_slow_start_is_no_mistake() {
             thread::sleep(Duration::from_millis(4_100));
         }
     };
-    try_with(start).unwrap();
+    try_with(2, start).unwrap();
 }
 
 #[test]
