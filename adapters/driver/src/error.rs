@@ -250,7 +250,8 @@ pub struct Refusal {
     pub nodes: usize,
     /// Each node that did not grant the lock, with its last reason.
     pub problems: Box<[(String, Problem)]>,
-    /// Whether another guard of this client holds one of the keys.
+    /// Whether another guard of this client holds one of the keys. This misses guards of several keys, and a single try or an
+    /// adoption that has overtaken a waiter of this client.
     pub held_here: bool,
     /// Whether the request had a [`Ticket`](crate::Ticket).
     pub had_ticket: bool,
