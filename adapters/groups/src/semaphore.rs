@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Either, FutureExt, select, select_all};
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Problem, Request,
+    AcquireError, Client, Fairness, Guard, KeysError, NodeNames, Problem, Request, RequestError,
 };
 
 use crate::callers::CallerQueue;
@@ -177,10 +177,13 @@ impl Semaphore {
             return Ok(guard);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait = |permit: &&Request| {
+        let wait_unless = |permit: &Request, gives_up| {
             let client = permit.client();
-            Box::pin(wait_for((*permit).clone(), left).map(|decided| (decided, client)))
+            Box::pin(wait_for(permit.clone(), left, gives_up).map(|decided| (decided, client)))
         };
+        let wait = |permit: &&Request| wait_unless(permit, AcquireError::is_final);
+        // a full client refuses new callers, but a caller that already waits must not lose its other permits
+        let wait_too = |permit: &&Request| wait_unless(permit, |it| it.is_final() && !is_full(it));
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));
         let waits_for = AtomicUsize::new(1);
@@ -224,7 +227,7 @@ impl Semaphore {
                     let mut all = still.into_inner();
                     if !left().is_zero() {
                         let more = all.len().min(MOST.saturating_sub(all.len()));
-                        all.extend(others.by_ref().take(more).map(wait));
+                        all.extend(others.by_ref().take(more).map(wait_too));
                     }
                     waiting = select_all(all);
                     span *= 2;
@@ -235,16 +238,32 @@ impl Semaphore {
     }
 }
 
-/// Waits for one permit. Tries again after a temporary error.
-async fn wait_for(permit: Request, left: impl Fn() -> Duration) -> Result<Guard, AcquireError> {
+/// Waits for one permit. Tries again after each error for which `gives_up` is false.
+async fn wait_for(
+    permit: Request,
+    left: impl Fn() -> Duration,
+    gives_up: fn(&AcquireError) -> bool,
+) -> Result<Guard, AcquireError> {
     loop {
         match acquire_in_time(permit.clone(), left()).await {
-            Err(error) if !error.is_final() && !left().is_zero() => {
+            Err(error) if !gives_up(&error) && !left().is_zero() => {
                 _ = sleep_on(&permit, PAUSE.min(left())).await;
             }
             decided => return decided,
         }
     }
+}
+
+/// Whether the client has too many locks at present.
+const fn is_full(error: &AcquireError) -> bool {
+    use RequestError::TooManyLocks;
+    matches!(
+        error,
+        AcquireError::BadRequest {
+            fault: TooManyLocks { .. },
+            ..
+        }
+    )
 }
 
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.

@@ -16,8 +16,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, LostCause, Request, RestartCheck,
-    RunError, Verdict,
+    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, Limits, LostCause, Request,
+    RestartCheck, RunError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -695,6 +695,35 @@ fn a_closed_client_is_not_asked_for_its_other_permits() {
         let requests: u64 = clients.iter().map(|it| it.metrics().failed).sum();
         assert!(requests < 10, "{requests}");
     });
+}
+
+/// The waiter begins with a random permit.
+#[test]
+fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed);
+        let [rival] = connected(&world);
+        let mut limits = Limits::default();
+        limits.locks = 4;
+        let client = world.builder().limits(limits).build().unwrap();
+        let take = |client: &Client, key| world.run(client.lock(key).acquire()).unwrap();
+        let own = ["x", "y", "z"].map(|key| take(&client, key));
+        let [freed, _held @ ..] = ["a", "b", "c"].map(|key| take(&rival, key));
+        let ask = || {
+            let permits = Semaphore::over(["a", "b", "c"].map(|key| client.lock(key)));
+            world.spawn(async move { permits.acquire_within(INTERVAL).await })
+        };
+        let waiter = ask();
+        pass(&world, SECOND * 3);
+        let began = world.time();
+        let refused = world.run(ask()).unwrap_err();
+        assert!(
+            matches!(refused, AcquireError::BadRequest { .. }),
+            "{refused}"
+        );
+        drop((own, freed));
+        world.run(waiter).is_ok() && world.time() < began + SECOND
+    }));
 }
 
 /// Callers of one semaphore begin with neighbouring permits. If they went on in step, they would be no faster than one caller.
@@ -1732,7 +1761,14 @@ fn a_frequent_job_is_marked_although_a_node_dies_right_after_its_mark() {
 #[test]
 fn the_first_try_of_a_new_client_succeeds_with_any_two_bad_nodes_of_five() {
     const HOUR: Duration = Duration::from_hours(1);
-    let kinds = ["ahead", "behind", "down", "far ahead", "frozen", "restarted"];
+    let kinds = [
+        "ahead",
+        "behind",
+        "down",
+        "far ahead",
+        "frozen",
+        "restarted",
+    ];
     let pairs = kinds.iter().flat_map(|one| kinds.map(|other| [one, other]));
     let pairs = pairs.filter(|[one, other]| one <= other);
     let succeeds = |pair: &[&str; 2], seed| {
@@ -1753,11 +1789,15 @@ fn the_first_try_of_a_new_client_succeeds_with_any_two_bad_nodes_of_five() {
             let (client, began) = (world.builder().build().unwrap(), world.time());
             let tried = world.run(client.lock("key").try_acquire());
             let took = world.time().saturating_sub(began);
-            let is_granted = tried.inspect_err(|error| println!("{pair:?}: {error}")).is_ok();
+            let is_granted = tried
+                .inspect_err(|error| println!("{pair:?}: {error}"))
+                .is_ok();
             pass(&world, SECOND);
             is_granted && took < SECOND
         })
     };
-    let failing: Vec<_> = pairs.filter(|pair| !always(|seed| succeeds(pair, seed))).collect();
+    let failing: Vec<_> = pairs
+        .filter(|pair| !always(|seed| succeeds(pair, seed)))
+        .collect();
     assert!(failing.is_empty(), "{failing:?}");
 }
