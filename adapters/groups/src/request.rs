@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select, select_all};
+use futures_util::future::{Either, FutureExt, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{AcquireError, Client, Guard, KeysError, Refusal, Request, Timer};
+use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal, Request, Timer};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -54,7 +54,8 @@ where
 /// refusals. It also doubles whenever the nodes of a part take more than a second to answer a single try.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
-/// have granted or still grant.
+/// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest
+/// when [`Client::close`] returns.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -228,8 +229,12 @@ impl PendingParts {
                 && !guard.is_held()
             {
                 let keys = guard.keys().clone();
-                part.state = PartState::Refused(AcquireError::Expired { keys });
-                self.locks.handle_refused(now, index, Refused::Lost);
+                let error = match guard.lost().now_or_never().map(|it| it.cause) {
+                    Some(LostCause::Abandoned | LostCause::Closed) => AcquireError::Closed,
+                    _ => AcquireError::Expired { keys },
+                };
+                self.locks.handle_refused(now, index, refused(&error));
+                part.state = PartState::Refused(error);
             }
         }
         for (index, part) in self.parts.iter_mut().enumerate() {

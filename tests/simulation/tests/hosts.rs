@@ -726,6 +726,28 @@ fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
     }));
 }
 
+/// The frozen nodes delay the second part, and the end of the first client.
+#[test]
+fn a_lock_of_parts_says_that_the_client_of_a_granted_part_was_closed() {
+    let world = Hosts::new(2, 0);
+    let client = |node| {
+        world
+            .empty_builder()
+            .nodes([node])
+            .unwrap()
+            .build()
+            .unwrap()
+    };
+    let [closing, slow] = ["127.0.0.1:1", "127.0.0.1:2"].map(client);
+    world.freeze(1, SECOND / 2);
+    let tried = world.spawn(MultiRequest::new([closing.lock("a"), slow.lock("b")]).try_acquire());
+    pass(&world, SECOND / 4);
+    world.freeze(0, INTERVAL);
+    let _closed = world.spawn(async move { closing.close(INTERVAL).await });
+    let error = world.run(tried).unwrap_err();
+    assert!(matches!(error, AcquireError::Closed), "{error}");
+}
+
 /// Callers of one semaphore begin with neighbouring permits. If they went on in step, they would be no faster than one caller.
 #[test]
 fn callers_search_different_parts_of_a_large_semaphore() {
