@@ -248,7 +248,8 @@ impl Job {
         let step = self.step();
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
-        let (mut limit, mut was_contended) = (patience, false);
+        let mut limit = patience;
+        let mut was_contended = matches!(tried, Err(AcquireError::Contended { .. }));
         loop {
             let mut refused = match tried {
                 Ok(guard) => {

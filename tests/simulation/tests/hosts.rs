@@ -1515,6 +1515,28 @@ fn a_host_that_waits_again_still_knows_that_it_may_have_missed_the_mark() {
     );
 }
 
+#[test]
+fn a_host_takes_over_a_failed_job_although_an_outage_has_ended_one_of_its_waits() {
+    for wait in 1..=2 {
+        let world = Hosts::new(1, 0);
+        let [first, other] = connected(&world);
+        let guard = world.run(first.lock("report").acquire()).unwrap();
+        let job = other.job("report").every(INTERVAL * 60);
+        let job = job.wait_while_running(INTERVAL * 30);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        pass(&world, SECOND * (60 * wait - 2));
+        world.refuse(0, SECOND * 3);
+        world.cut(0);
+        pass(&world, SECOND * 20);
+        drop(guard);
+        let turn = world.run(turn);
+        assert!(
+            matches!(turn, Ok(JobTurn::Mine(_))),
+            "wait {wait}: {turn:?}"
+        );
+    }
+}
+
 /// The first answers differ, so `inspect` waits for the frozen node. It must give up before the job gives up on `inspect`.
 #[test]
 fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
