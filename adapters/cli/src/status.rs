@@ -67,7 +67,7 @@ pub(crate) fn status(
         let mut observer = Observer::start(args, &group).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
-        let (mut lock, mut kept, mut was_refused) = (None, None, false);
+        let (mut lock, mut kept) = (None, None);
         if let Some(key) = key {
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
@@ -83,7 +83,6 @@ pub(crate) fn status(
                 }
                 for (name, stored) in &status.nodes {
                     let has_refused = kept.is_none() && has_old_key(&former, stored);
-                    was_refused |= has_refused;
                     if has_refused || stored.is_err() {
                         complain(format!(
                             "{name} may still have the key: check it later with `quorlock status`"
@@ -112,11 +111,9 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        if !unlock || kept.is_some() || was_refused {
-            // if this takes too long, the nodes count as the client knows them
-            let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
-            let _ = timeout(left(), probing).await;
-        }
+        // if this takes too long, the nodes count as the client knows them
+        let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
+        let _ = timeout(left(), probing).await;
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,

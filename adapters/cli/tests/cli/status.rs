@@ -241,8 +241,10 @@ fn a_node_that_refuses_all_writes_does_not_vote() {
     Connection::to(&fleet[1]).order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     let told = status(&fleet.urls(), &[]);
     assert_eq!(told.code(), 69, "{}", told.stdout);
+    let unlocked = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
     for words in ["OOM", "NOREPLICAS", "1 of 3 nodes vote"] {
         assert!(told.stdout.contains(words), "{}", told.stdout);
+        assert!(unlocked.stdout.contains(words), "{}", unlocked.stdout);
     }
     assert_eq!(keys(&fleet[2]), [""; 0]);
 }
