@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use quorlock_resp::{Items, Value};
-use quorlock_tokio::{Holder, Owner, Problem, Warning};
+use quorlock_tokio::{Fencing, Holder, Owner, Problem, Warning};
 
 use crate::args::ListArgs;
 use crate::client::block_on;
@@ -34,7 +34,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
         // shards may share their servers, and then each of them finds the same lock
         let mut listed = BTreeSet::new();
         for group in groups {
-            let mut observer = Observer::start(&args.ask, &group).await?;
+            let mut observer = Observer::start(&args.ask, &group, Fencing::Off).await?;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers = observer.ask_all(|node| locks_of(node, pattern, is_cluster));

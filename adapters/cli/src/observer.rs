@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join_all};
 use quorlock_resp::Value;
 use quorlock_tokio::{
-    Address, Client, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem, Target, Timing,
+    Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
+    Target, Timing,
 };
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -109,11 +110,16 @@ impl Holding {
 }
 
 impl Observer {
-    /// Starts a client, and waits until it knows the state of each node.
+    /// Starts a client, and waits until it knows the state of each node. With `fencing`, it uses only the nodes where this user may
+    /// raise the token counters.
     ///
     /// # Errors
     /// The configuration is not valid.
-    pub(crate) async fn start(args: &AskArgs, group: &NodeGroup) -> Result<Self, Failed> {
+    pub(crate) async fn start(
+        args: &AskArgs,
+        group: &NodeGroup,
+        fencing: Fencing,
+    ) -> Result<Self, Failed> {
         // most of the time is needed to connect
         let patience = (args.wait / 4).max(Duration::from_millis(2));
         let timing = Timing {
@@ -122,7 +128,9 @@ impl Observer {
             round_timeout: patience,
             ..Timing::DEFAULT
         };
-        let mut builder = builder(&args.nodes, &args.votes, &group.urls)?.timing(timing);
+        let mut builder = builder(&args.nodes, &args.votes, &group.urls)?
+            .timing(timing)
+            .fencing(fencing);
         if let Some(mut replication) = args.votes.replicas.replication() {
             // this client takes no locks, so it only has to know whether the user may wait for replicas
             replication.timeout = replication.timeout.min(patience / 2);

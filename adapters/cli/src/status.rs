@@ -64,7 +64,7 @@ pub(crate) fn status(
     block_on(async {
         let began = Instant::now();
         let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
-        let mut observer = Observer::start(args, &group).await?;
+        let mut observer = Observer::start(args, &group, args.votes.fencing).await?;
         let client = observer.client.clone();
         let mut nodes = client.nodes();
         let (mut lock, mut kept) = (None, None);

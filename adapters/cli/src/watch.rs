@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::time::SystemTime;
 
 use humantime::format_rfc3339_seconds;
-use quorlock_tokio::{CommandError, Holder, LockStatus};
+use quorlock_tokio::{CommandError, Fencing, Holder, LockStatus};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
@@ -54,7 +54,7 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 
 async fn look(args: &LockArgs) -> Result<(), Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, &args.key)?;
-    let mut observer = Observer::start(&args.ask, &group).await?;
+    let mut observer = Observer::start(&args.ask, &group, Fencing::Off).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());

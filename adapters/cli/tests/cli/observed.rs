@@ -357,3 +357,24 @@ fn in_a_terminal_one_line_is_kept_up_to_date() {
     assert!(writes.clone().all(|shown| shown.len() < 80), "{screen}");
     assert!(writes.last().unwrap().ends_with("at 127.0.0.1"), "{screen}");
 }
+
+/// The rights are those of `core/docs/command.md`.
+#[test]
+fn a_user_that_may_only_read_sees_the_locks() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let mut connection = Connection::to(&fleet[0]);
+    let owner = format!("{:032x}-{:016x}", 1, 7);
+    connection.order(&["SET", "key", &owner, "PX", "60000"]);
+    let rights = "ACL SETUSER default -@all ~* +@read +@connection +@scripting +info +time";
+    connection.order(&rights.split(' ').collect::<Vec<_>>());
+    for (command, arguments) in [("list", &[][..]), ("status", &["--fencing", "off", "key"])] {
+        let told = outcome(quorlock_on(command, &fleet.urls(), arguments));
+        assert_eq!(told.code(), 0, "{command}: {}", told.stderr);
+        assert!(
+            told.stdout.contains("held by"),
+            "{command}: {}",
+            told.stdout
+        );
+    }
+}
