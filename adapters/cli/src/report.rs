@@ -194,27 +194,35 @@ impl AcquiredLine {
 
 impl ReleasedLine {
     /// Describes the release of a part. `held` is how long it was held. `unconfirmed` are the nodes that have not answered
-    /// yet, or have refused.
+    /// yet, or have refused. `is_mark` says that the release should leave the mark of a job.
     pub(crate) fn new(
         part: &Part<Release>,
+        is_mark: bool,
         unconfirmed: &[String],
         held: Duration,
         extensions: u64,
     ) -> Self {
         let release = &part.told;
         // in a cluster, an open release may have gone on to another node
-        let may_be_open =
-            matches!(release.verdict, Verdict::Unverified { .. }) && !unconfirmed.is_empty();
+        let was_asked = |name: &String| {
+            let mut nodes = release.nodes();
+            nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)
+        };
+        let may_be_open = matches!(release.verdict, Verdict::Unverified { .. })
+            && !unconfirmed.iter().all(was_asked);
         let node = |(node, verdict): (&str, NodeVerdict)| {
-            let has_answered = !may_be_open && !unconfirmed.iter().any(|name| name == node);
+            let has_confirmed = !may_be_open && !unconfirmed.iter().any(|name| name == node);
             let mut errors = release.errors.iter();
-            let error = errors.find(|(name, _)| !has_answered && name == node);
+            let error = errors.find(|(name, _)| !has_confirmed && name == node);
             NodeVerdictLine {
                 node: node.to_owned(),
-                verdict: if verdict == NodeVerdict::Unknown && has_answered {
-                    "confirmed".to_owned()
-                } else {
-                    verdict.to_string()
+                verdict: match (verdict, has_confirmed) {
+                    (NodeVerdict::Unknown, true) => "confirmed".to_owned(),
+                    // the node has refused the mark, and has then only deleted the key
+                    (NodeVerdict::Missing | NodeVerdict::Released, false) if is_mark => {
+                        NodeVerdict::Unknown.to_string()
+                    }
+                    _ => verdict.to_string(),
                 },
                 error: error.map(|(_, error)| error.to_string()),
             }
@@ -603,7 +611,7 @@ fn utc(millis: u64) -> impl Display {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use quorlock_embedded::{Server, ServerConfig};
+    use quorlock_embedded::{Incarnation, Server, ServerConfig};
     use quorlock_groups::MultiRequest;
     use serde_json::{Value, json};
 
@@ -613,21 +621,50 @@ mod tests {
         KeyNames(Keys::new(keys.iter().copied()).unwrap())
     }
 
-    /// While a slot moves, a release goes back and forth between two nodes. So its report and `close` may name different ones.
-    #[tokio::test]
-    async fn a_release_that_has_moved_to_another_node_is_not_confirmed() {
-        let server = Server::start(ServerConfig::default(), "127.0.0.1:0").unwrap();
-        let builder = quorlock_tokio::builder().nodes([format!("redis://{}", server.address())]);
+    /// The release of a lock on two nodes, and their names.
+    async fn release_on_two_nodes(are_frozen: bool) -> (Part<Release>, [String; 2]) {
+        let servers = [0, 1].map(|seed| {
+            let run_id = Incarnation::from_seed(seed);
+            Server::start(
+                ServerConfig {
+                    run_id,
+                    ..ServerConfig::default()
+                },
+                "127.0.0.1:0",
+            )
+            .unwrap()
+        });
+        let names = servers.each_ref().map(|it| it.address().to_string());
+        let builder = quorlock_tokio::builder().nodes(names.clone());
         let client = builder.unwrap().build().unwrap();
         let request = MultiRequest::new([client.lock("key")]);
         let guard = request.try_acquire().await.unwrap();
-        server.freeze();
-        let part = guard.release().await.parts.remove(0);
-        for (unconfirmed, verdict) in [(&["other:1".to_owned()][..], "unknown"), (&[], "confirmed")]
-        {
-            let mut line = ReleasedLine::new(&part, unconfirmed, Duration::ZERO, 0);
-            assert_eq!(line.nodes.remove(0).verdict, verdict);
+        if are_frozen {
+            servers.iter().for_each(Server::freeze);
         }
+        (guard.release().await.parts.remove(0), names)
+    }
+
+    fn verdicts(part: &Part<Release>, is_mark: bool, unconfirmed: &[String]) -> Vec<String> {
+        let line = ReleasedLine::new(part, is_mark, unconfirmed, Duration::ZERO, 0);
+        line.nodes.into_iter().map(|it| it.verdict).collect()
+    }
+
+    /// While a slot moves, a release goes back and forth between two nodes. So its report and `close` may name different ones.
+    #[tokio::test]
+    async fn a_late_node_is_confirmed_unless_the_release_has_moved_to_another_one() {
+        let (part, [first, _]) = release_on_two_nodes(true).await;
+        assert_eq!(verdicts(&part, false, &[]), ["confirmed"; 2]);
+        assert_eq!(verdicts(&part, false, &[first]), ["unknown", "confirmed"]);
+        assert_eq!(verdicts(&part, false, &["other:1".into()]), ["unknown"; 2]);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_has_only_deleted_the_key_of_a_job_is_unknown() {
+        let (part, [first, _]) = release_on_two_nodes(false).await;
+        let unconfirmed = [first];
+        assert_eq!(verdicts(&part, true, &unconfirmed), ["unknown", "released"]);
+        assert_eq!(verdicts(&part, false, &unconfirmed), ["released"; 2]);
     }
 
     fn acquired() -> RunEvent {

@@ -158,10 +158,15 @@ async fn session(
     let extensions = guard.parts().iter().map(|part| part.extension().count);
     let extensions: Vec<u64> = extensions.collect();
     let succeeded = matches!(&ended, Ok(Ended::Held(status)) if status.success());
-    let (mut is_unmarked, mut warning) = (false, KEY_STAYS);
-    let release = match job.filter(|_| succeeded) {
+    let job = job.filter(|_| succeeded);
+    let warning = if job.is_some() {
+        MARK_MISSING
+    } else {
+        KEY_STAYS
+    };
+    let mut is_unmarked = false;
+    let release = match &job {
         Some(job) => {
-            warning = MARK_MISSING;
             let rest = job.rest(guard.waited(), held);
             let release = guard.finish(rest).await;
             for part in &release.parts {
@@ -175,7 +180,7 @@ async fn session(
         .close(CLOSE.saturating_sub(done.elapsed()), warning)
         .await;
     for (part, extensions) in release.parts.iter().zip(extensions) {
-        let released = ReleasedLine::new(part, &unconfirmed, held, extensions);
+        let released = ReleasedLine::new(part, job.is_some(), &unconfirmed, held, extensions);
         report.say(&RunEvent::Released(released));
     }
     let Ended::Held(status) = ended? else {
