@@ -101,7 +101,9 @@ impl CoreClient {
         };
         let state = NodeState::Ready(link.session.info().clone());
         self.locks.handle_node(self.locks.cx.now, node, state);
-        if let Some(same @ Problem::SameServer(_)) = self.locks.problem(node) {
+        if let Some(same @ (Problem::AddressChanged(_) | Problem::SameServer(_))) =
+            self.locks.problem(node)
+        {
             // the client connects again after a pause: the name may lead to another server by then
             self.cut(node, same);
         }

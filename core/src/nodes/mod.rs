@@ -7,7 +7,6 @@ pub(crate) mod quarantine;
 pub(crate) mod server_info;
 mod trust;
 
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -483,14 +482,14 @@ impl Nodes {
             && !self.connected.contains(node)
         {
             let recently = config.max_ttl.as_duration();
-            if let Some(other) = self.same_server(now, node, incarnation, recently) {
-                return NodeState::Down(Problem::SameServer(other));
+            if let Some(problem) = self.same_server(now, node, incarnation, recently) {
+                return NodeState::Down(problem);
             }
         }
         state
     }
 
-    /// The name of another node with the same run id. Includes nodes that disconnected within `recently`, because their votes may
+    /// The problem if another node has the same run id. Includes nodes that disconnected within `recently`, because their votes may
     /// still count.
     fn same_server(
         &self,
@@ -498,7 +497,7 @@ impl Nodes {
         node: NodeId,
         incarnation: RunId,
         recently: Duration,
-    ) -> Option<Box<str>> {
+    ) -> Option<Problem> {
         let others = self.members.difference(node.into());
         let mut others = others
             .iter()
@@ -507,7 +506,11 @@ impl Nodes {
             it.info.is_some() || it.ended.is_some_and(|ended| ended + recently > now)
         };
         let same = others.find(|it| it.incarnation == Some(incarnation) && was_connected(it))?;
-        Some((&*same.name).into())
+        let name = (&*same.name).into();
+        Some(match same.info {
+            Some(_) => Problem::SameServer(name),
+            None => Problem::AddressChanged(name),
+        })
     }
 
     /// Records the incarnation of a new connection. If the incarnation has changed, forgets the old one and returns when its last

@@ -13,6 +13,9 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Problem {
+    /// The server was the node with this name a short time ago, and its votes under that name may still count. It votes again when
+    /// the longest lease has passed.
+    AddressChanged(Box<str>),
     /// This user may not raise the counters of fencing tokens. Contains the server's message.
     CannotCount(Box<str>),
     /// This user can't wait for replicas, as [`Replication`](crate::Replication) requires. Contains the server's message.
@@ -105,7 +108,8 @@ impl Problem {
             | Self::OtherMaxTtl { .. }
             | Self::SameServer(_)
             | Self::TooManyPrimaries => true,
-            Self::Connecting
+            Self::AddressChanged(_)
+            | Self::Connecting
             | Self::CounterAhead
             | Self::DeadlinePassed
             | Self::Disconnected(_)
@@ -137,6 +141,7 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::AddressChanged(other) => write!(f, "this server has just voted as {other}, so it does not vote here for max_ttl"),
             Self::NotNext(_) => f.write_str("another client is ahead in the queue"),
             Self::CannotCount(words) => write!(
                 f,

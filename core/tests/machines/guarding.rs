@@ -290,7 +290,8 @@ fn a_server_with_several_names_has_one_vote() {
         assert_eq!(world.command(Operation::Extend).to, nodes(&[0, 2]));
         // its vote under the first name may still count
         world.down(0);
-        assert_eq!(connect(&mut world, 1, b'a'), same("n0"));
+        let changed = Some(Problem::AddressChanged("n0".into()));
+        assert_eq!(connect(&mut world, 1, b'a'), changed);
         assert_eq!(connect(&mut world, 1, b'b'), None, "another server");
         assert_eq!(
             connect(&mut world, 0, b'b'),

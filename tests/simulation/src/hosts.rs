@@ -266,6 +266,18 @@ impl Hosts {
         }
     }
 
+    /// Gives two nodes the address of each other, and closes their connections.
+    pub fn swap(&self, one: usize, other: usize) {
+        let mut state = self.state();
+        for link in 0..state.links.len() {
+            if [one, other].contains(&state.links[link].node) {
+                state.hang_up(link);
+                state.links[link].close();
+            }
+        }
+        state.nodes.swap(one, other);
+    }
+
     /// Lets a node refuse new connections.
     pub fn refuse(&self, node: usize, span: Duration) {
         let mut state = self.state();

@@ -1845,3 +1845,17 @@ fn the_first_try_of_a_new_client_succeeds_with_any_two_bad_nodes_of_five() {
         .collect();
     assert!(failing.is_empty(), "{failing:?}");
 }
+
+#[test]
+fn a_waiter_goes_on_after_two_of_three_nodes_have_swapped_their_addresses() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed);
+        let [holder, waiter] = connected(&world);
+        let first = world.run(holder.lock("key").acquire()).unwrap();
+        let second = world.spawn(waiter.lock("key").acquire_within(SECOND * 20));
+        pass(&world, SECOND);
+        world.swap(0, 1);
+        let second = world.run(second).unwrap();
+        !first.is_held() && second.token() > first.token()
+    }));
+}
