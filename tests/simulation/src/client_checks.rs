@@ -204,6 +204,16 @@ pub(super) fn check_failure(failed: &AcquireFailed, spare: usize, adopts: bool) 
     Err(Invariant::FailureExplained.broken(what))
 }
 
+/// Checks that a client has not closed a connection because of a reply. Simulated links never change bytes.
+pub(super) fn check_problem(problem: Option<&Problem>) -> Checked {
+    match problem {
+        Some(Problem::Disconnected(reason)) if reason.starts_with("the server sent") => {
+            Err(Invariant::RepliesUnderstood.broken(&**reason))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The true state when a client reports a release.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
@@ -434,8 +444,25 @@ mod order_tests {
 
 #[cfg(test)]
 mod failure_tests {
+    use quorlock_core::commands::{Operation, UnexpectedReply};
+    use quorlock_core::session::SessionError;
+
     use super::super::invariant::by_hand::{broken, locks};
     use super::*;
+
+    #[test]
+    fn a_reply_that_the_client_does_not_understand_is_seen() {
+        let check =
+            |reason: &str| broken(check_problem(Some(&Problem::Disconnected(reason.into()))));
+        let operation = Operation::Repair;
+        for reason in [
+            UnexpectedReply { operation }.to_string(),
+            SessionError::Unasked.to_string(),
+        ] {
+            assert_eq!(check(&reason), Some(Invariant::RepliesUnderstood));
+        }
+        assert_eq!(check("it took too long to connect"), None);
+    }
 
     #[test]
     fn a_failure_that_the_problems_do_not_explain_is_seen() {

@@ -6,7 +6,9 @@ use quorlock_core::event::{
 use quorlock_core::{Detached, Event, LockId, NodeSet, Problem};
 
 use super::client::Stage;
-use super::client_checks::{Belief, Facts, check_failure, check_order, check_verdict};
+use super::client_checks::{
+    Belief, Facts, check_failure, check_order, check_problem, check_verdict,
+};
 use super::invariant::{Checked, Invariant};
 use super::plan::Finish;
 use super::server::Server;
@@ -82,6 +84,7 @@ impl World<'_> {
                 (9, 0)
             }
             Event::Node(it) => {
+                check_problem(it.problem.as_ref())?;
                 if let Some(Problem::Quarantined(quarantine)) = &it.problem {
                     let server = participant.peer(it.node).server;
                     let (node, left) = (Place::Node(server), quarantine.left);

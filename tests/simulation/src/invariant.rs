@@ -45,6 +45,8 @@ pub enum Invariant {
     OneAdoption,
     /// The problems of the nodes explain why an acquisition has failed.
     FailureExplained,
+    /// A client understands each reply of a node. Otherwise it would close a healthy connection, which no other invariant forbids.
+    RepliesUnderstood,
 }
 
 impl Invariant {
@@ -69,6 +71,7 @@ impl Invariant {
             Self::FailureExplained => "failures are explained",
             Self::OneAdoption => "one adoption",
             Self::OneInFlight => "one command in flight",
+            Self::RepliesUnderstood => "replies are understood",
         }
     }
 
