@@ -560,7 +560,7 @@ pub(crate) struct RunArgs {
     )]
     pub(crate) command: Vec<OsString>,
 
-    /// The time between SIGTERM and SIGKILL if the lock is lost, or if a signal has killed CMD but not its steps. If the lock can't be
+    /// The time between SIGTERM and SIGKILL if the lock is lost, or if a signal has killed CMD but not its children. If the lock can't be
     /// renewed, it is at most a fifth of --ttl, so that CMD runs for as long as is safe. With 0, there is only SIGKILL.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration, help_heading = "Processes")]
     pub(crate) kill_after: Duration,
