@@ -176,7 +176,7 @@ fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {
 fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     for (name, stored) in &status.nodes {
         if let Err(CommandError::Refused(error)) = stored
-            && !error.message().starts_with("WRONGTYPE")
+            && error.code() != "WRONGTYPE"
         {
             note_refusal(nodes, name, error.clone());
         }

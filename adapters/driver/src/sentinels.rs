@@ -412,7 +412,7 @@ impl SentinelConnection {
             match self.sentinel.receive(&mut self.input) {
                 Ok(None) => {}
                 Ok(Some(primary)) => return Poll::Ready(Ok(primary)),
-                Err(SentinelError::Refused(error)) if error.message().starts_with("NOAUTH") => {
+                Err(SentinelError::Refused(error)) if error.code() == "NOAUTH" => {
                     let words =
                         "it needs a password: add sentinel_password=.. to the query of the URL";
                     return Poll::Ready(Err(io::Error::other(words)));

@@ -191,7 +191,7 @@ impl Handshake {
                 return HandshakeProgress::OtherServer(OtherServer::Replica);
             }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
-            (HandshakeStep::RaiseScore, Some(error)) if error.message().starts_with("NOPERM") => {
+            (HandshakeStep::RaiseScore, Some(error)) if error.code() == "NOPERM" => {
                 self.info.cannot_count = Some(error);
             }
             // `NOSCRIPT` is the expected reply; a permanent error means that the server refuses scripts
@@ -205,7 +205,7 @@ impl Handshake {
                 return HandshakeProgress::Failed(error);
             }
             // the server wants a login, but there are no credentials
-            (_, Some(error)) if error.message().starts_with("NOAUTH") => {
+            (_, Some(error)) if error.code() == "NOAUTH" => {
                 return HandshakeProgress::Failed(error);
             }
             (HandshakeStep::Slots, Some(error)) if !self.info.in_cluster => {

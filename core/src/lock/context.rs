@@ -167,7 +167,7 @@ impl Context {
             // without other voters, the request fails and reports this error
             ErrorKind::Permanent => has_other_voters,
             // this answer is normal while a slot moves
-            ErrorKind::Transient => !error.message().starts_with("TRYAGAIN"),
+            ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
         if error.is_none_or(counts) && self.nodes.note_vote(self.now, node, error) {
             let problem = self.nodes.problem(node, self.now);

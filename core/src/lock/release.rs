@@ -371,7 +371,7 @@ impl PendingRelease {
             self.repeated.insert(node);
         }
         // a full server can still delete a key
-        let is_full = error.message().starts_with("OOM");
+        let is_full = error.code() == "OOM";
         if self.next_owner.is_some() && error.kind() == ErrorKind::Transient && !is_full {
             return self.pause(node, now);
         }

@@ -106,26 +106,24 @@ impl ServerError {
 
     /// Whether the server is of no use for a while: it runs a long script, loads its data, or is a replica.
     pub(crate) fn is_outage(&self) -> bool {
-        let code = self.message.split(' ').next();
-        matches!(code, Some("BUSY" | "LOADING" | "MASTERDOWN" | "READONLY"))
+        matches!(self.code(), "BUSY" | "LOADING" | "MASTERDOWN" | "READONLY")
     }
 
     /// Whether a node of a cluster knows no primary for the slot, or for some other slot.
     pub(crate) fn is_cluster_down(&self) -> bool {
-        self.message.starts_with("CLUSTERDOWN")
+        self.code() == "CLUSTERDOWN"
     }
 
     /// Whether a key has another type than the command needs.
     pub(crate) fn is_wrong_type(&self) -> bool {
-        self.message.starts_with("WRONGTYPE")
+        self.code() == "WRONGTYPE"
     }
 
     /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a
     /// proxy that has passed the command on.
     pub(crate) fn precedes_execution(&self) -> bool {
-        let code = self.message.split(' ').next();
         self.kind == ErrorKind::Permanent
-            || matches!(code, Some("BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN"))
+            || matches!(self.code(), "BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN")
     }
 
     /// Whether no table has this error. It may come from a proxy that has passed the command on.
@@ -144,9 +142,15 @@ impl ServerError {
 
     /// Makes the error transient, if it is about a wrong password.
     pub(crate) fn tolerate_wrong_password(&mut self) {
-        if self.message.starts_with("WRONGPASS") {
+        if self.code() == "WRONGPASS" {
             self.kind = ErrorKind::Transient;
         }
+    }
+
+    /// The first word of the [message](Self::message), such as `NOPERM`, `OOM` or `ERR`.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        self.message.split(' ').next().unwrap_or_default()
     }
 
     /// The words of the server, at most 256 bytes. They begin with the code word, also if Redis 6 has put other words before it.
@@ -160,13 +164,13 @@ impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
         // these errors do not tell a user what to do, so they get a hint
-        let hint = match self.message.split(' ').next() {
-            Some("MOVED") => " (the node belongs to a Redis Cluster: give the client the cluster)",
-            Some("NOAUTH") => " (give the client a password)",
-            Some("TRYAGAIN") if self.message.contains("rehashing") => {
+        let hint = match self.code() {
+            "MOVED" => " (the node belongs to a Redis Cluster: give the client the cluster)",
+            "NOAUTH" => " (give the client a password)",
+            "TRYAGAIN" if self.message.contains("rehashing") => {
                 " (the key's hash slot is moving to another node)"
             }
-            Some("WRONGTYPE") if self.message.contains("wrong kind of value") => {
+            "WRONGTYPE" if self.message.contains("wrong kind of value") => {
                 " (other data has the name of the lock, or a name that begins with quorlock:tokens)"
             }
             _ => "",
