@@ -179,8 +179,8 @@ impl Job {
         self
     }
 
-    /// Lets [`acquire_within`](Self::acquire_within) wait beyond its `patience` while another host runs the job. Each time that
-    /// `patience` runs out, it starts afresh, until `span` has passed. That also works with a `patience` of zero.
+    /// Lets [`acquire_within`](Self::acquire_within) wait for up to `span` in all, if it sees within its `patience` that another
+    /// host runs the job. That also works with a `patience` of zero.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -248,8 +248,7 @@ impl Job {
         let step = self.step();
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
-        let mut limit = patience;
-        let mut was_contended = matches!(tried, Err(AcquireError::Contended { .. }));
+        let mut has_seen_holder = false;
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
@@ -261,19 +260,19 @@ impl Job {
                 }
                 Err(error) => error,
             };
-            if let Some(again) = self.marked_for(&mut doubt, began).await? {
+            if let Some(again) = self
+                .marked_for(&mut doubt, &mut has_seen_holder, began)
+                .await?
+            {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let waited = self.now().duration_since(began);
-            if (limit..self.while_running).contains(&waited) {
-                // the host also goes on after a short outage
-                let is_contended = matches!(refused, AcquireError::Contended { .. });
-                if is_contended || was_contended {
-                    let least = step.min(self.while_running.saturating_sub(waited));
-                    limit = waited.saturating_add(patience.max(least));
-                }
-                was_contended = is_contended;
-            }
+            has_seen_holder |= matches!(refused, AcquireError::Contended { .. });
+            let limit = if has_seen_holder {
+                patience.max(self.while_running)
+            } else {
+                patience
+            };
             let left = limit.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
                 // without marks, a doubt that has not expired only means that the other host is still running the job
@@ -293,7 +292,10 @@ impl Job {
                 if let Some(tried) = self.within(step, &mut waiting).await {
                     break tried;
                 }
-                if let Some(again) = self.marked_for(&mut doubt, began).await? {
+                if let Some(again) = self
+                    .marked_for(&mut doubt, &mut has_seen_holder, began)
+                    .await?
+                {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
@@ -452,13 +454,14 @@ impl Job {
         select(first, done).await.factor_first().0
     }
 
-    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt`.
+    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt` and `has_seen_holder`.
     ///
     /// # Errors
     /// Too many nodes refuse permanently to show the mark. The error counts its time from `began`.
     async fn marked_for(
         &self,
         doubt: &mut Option<Doubt>,
+        has_seen_holder: &mut bool,
         began: Instant,
     ) -> Result<Option<Duration>, AcquireError> {
         let (client, asked) = (self.request.client(), self.now());
@@ -471,6 +474,7 @@ impl Job {
             }
             return Ok(None);
         };
+        *has_seen_holder |= matches!(status.holder, Holder::Held { .. });
         // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
         let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();

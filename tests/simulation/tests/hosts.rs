@@ -1492,16 +1492,16 @@ fn a_key_that_expires_during_the_release_is_no_loss() {
     );
 }
 
-/// The host is cut off from its second wait until its third. Meanwhile, the other host may end the job, and its mark may expire.
+/// The host is cut off long after the end of its patience. Meanwhile, the other host may end the job, and its mark may expire.
 #[test]
-fn a_host_that_waits_again_still_knows_that_it_may_have_missed_the_mark() {
+fn a_host_that_waits_longer_still_knows_that_it_may_have_missed_the_mark() {
     let second = Duration::from_secs(1);
     let world = Hosts::new(1, 0);
     let [first, other] = [(); 2].map(|()| world.builder().build().unwrap());
     let turn = world.clone().run(async move {
         let guard = first.lock("report").acquire().await.unwrap();
         let job = other.job("report").every(second * 250);
-        let job = job.wait_while_running(second * 125);
+        let job = job.wait_while_running(second * 180);
         let turn = world.spawn(async move { job.acquire_within(second * 60).await });
         world.sleep(second * 112).await;
         world.refuse(0, second * 40);
@@ -1515,25 +1515,65 @@ fn a_host_that_waits_again_still_knows_that_it_may_have_missed_the_mark() {
     );
 }
 
+/// Waits as `quorlock run --every 610s report` does.
+fn wait_for_report(world: &Hosts, request: Request) -> smol::Task<Result<JobTurn, AcquireError>> {
+    let job = Job::new(request).every(SECOND * 610);
+    let job = job.wait_while_running(SECOND * 305);
+    world.spawn(async move { job.acquire_within(INTERVAL).await })
+}
+
 #[test]
-fn a_host_takes_over_a_failed_job_although_an_outage_has_ended_one_of_its_waits() {
-    for wait in 1..=2 {
+fn a_host_takes_over_a_failed_job_after_short_outages_at_any_time() {
+    for outages in [&[58][..], &[118], &[58, 118], &[0, 58]] {
         let world = Hosts::new(1, 0);
         let [first, other] = connected(&world);
         let guard = world.run(first.lock("report").acquire()).unwrap();
-        let job = other.job("report").every(INTERVAL * 60);
-        let job = job.wait_while_running(INTERVAL * 30);
-        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
-        pass(&world, SECOND * (60 * wait - 2));
-        world.refuse(0, SECOND * 3);
-        world.cut(0);
-        pass(&world, SECOND * 20);
+        let turn = wait_for_report(&world, other.lock("report"));
+        for second in 0..135 {
+            if outages.contains(&second) {
+                world.refuse(0, SECOND * 3);
+                world.cut(0);
+            }
+            pass(&world, SECOND);
+        }
+        assert!(guard.is_held());
         drop(guard);
         let turn = world.run(turn);
         assert!(
             matches!(turn, Ok(JobTurn::Mine(_))),
-            "wait {wait}: {turn:?}"
+            "{outages:?}: {turn:?}"
         );
+    }
+}
+
+#[test]
+fn a_host_waits_beyond_its_patience_only_if_it_has_seen_the_job_run() {
+    for (outage, seconds) in [(Duration::ZERO, 305), (INTERVAL * 60, 60)] {
+        let world = Hosts::new(1, 0);
+        let [first] = connected(&world);
+        let _guard = world.run(first.lock("report").acquire()).unwrap();
+        world.refuse(0, outage);
+        let [other] = connected(&world);
+        let error = world
+            .run(wait_for_report(&world, other.lock("report")))
+            .unwrap_err();
+        assert_eq!(error.refusal().unwrap().waited.as_secs(), seconds);
+    }
+}
+
+/// A new request would not know that the key was deleted, and would lose its place in a fair queue.
+#[test]
+fn a_host_keeps_its_request_when_its_patience_ends() {
+    for tenths in (560..600).step_by(5) {
+        let world = Hosts::new(1, 0);
+        let [first, other] = connected(&world);
+        let guard = world.run(first.lock("report").acquire()).unwrap();
+        pass(&world, SECOND);
+        let turn = wait_for_report(&world, other.lock("report"));
+        pass(&world, SECOND / 10 * tenths);
+        world.delete(0, "report");
+        assert!(matches!(world.run(turn), Ok(JobTurn::Mine(_))));
+        assert!(!guard.is_held(), "two hosts run the job");
     }
 }
 
