@@ -68,14 +68,16 @@ impl Signals {
     }
 }
 
-/// Blocks all signals but the real-time ones while `start` starts a process, which must [`unblock`] them. Otherwise Ctrl-Z could
-/// stop the child before `exec`. The parent would wait for it without stopping, and the shell would wait for the parent.
-pub(crate) fn blocked_during<T>(start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Blocks all signals but the real-time ones during `work`. A process that `work` starts must [`unblock`] them.
+///
+/// Start processes in this way. Otherwise Ctrl-Z could stop the child before `exec`. The parent would wait for it without stopping,
+/// and the shell would wait for the parent.
+pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let named: SigSet = Named::iterator().collect();
     let before = named.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let started = start();
+    let result = work();
     before.thread_set_mask()?;
-    started
+    result
 }
 
 /// The signals that this thread does not block, without the real-time ones.

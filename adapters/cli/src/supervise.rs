@@ -6,22 +6,26 @@ use core::pin::pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Instant;
 
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{Lost, LostCause};
-use rustix::process::Signal;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, test_kill_process_group};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr, tcsetpgrp};
 use tokio::net::UnixStream;
 
 use crate::args::RunArgs;
 use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
-use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper};
+use crate::keeper::{
+    Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper, own_group_and_session,
+};
 use crate::report::{LostLine, Report, RunEvent};
-use crate::signals::{Signals, unblocked};
+use crate::signals::{Signals, blocked_during, unblocked};
 
 /// How long a signal to several processes may take to reach all of them. After that, the keeper knows whether the command
 /// has got it too.
@@ -109,14 +113,21 @@ impl Supervisor {
             kill_after,
             deadline: told,
         };
+        let terminal = SavedTerminal::read();
         self.keeper.tell(&ToKeeper::Start(job)).await;
         let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
         // two futures, because the orders for a keeper that does not run may fill its socket
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
             ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
             never = kill_if_late(guard, rule, kill, &has_killed) => match never {},
+        };
+        let has_exited = matches!(&ended, Ok(Ended::Held(status)) if status.code().is_some());
+        if let Some(terminal) = terminal.filter(|_| !has_exited) {
+            // this fails if the terminal has hung up
+            let _ = terminal.restore();
         }
+        ended
     }
 
     /// Tells the keeper of renewals, signals and a loss, until it reports the end. `told` is the deadline that it knows.
@@ -181,6 +192,38 @@ impl Supervisor {
                 told = deadline;
             }
         }
+    }
+}
+
+/// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores it only
+/// after a job that has died by a signal, and `quorlock` usually exits with a status.
+struct SavedTerminal {
+    modes: Termios,
+    /// The process group of `quorlock`.
+    job: Pid,
+}
+
+impl SavedTerminal {
+    /// `None` in the background and in a pipeline. There, the modes may belong to another program, such as a pager.
+    fn read() -> Option<Self> {
+        let job = tcgetpgrp(io::stdin()).ok()?;
+        let modes = tcgetattr(io::stdin()).ok()?;
+        let is_ours = own_group_and_session()[0] == Some(job) && io::stdout().is_terminal();
+        is_ours.then_some(Self { modes, job })
+    }
+
+    /// Restores the terminal, unless another job uses it now.
+    fn restore(&self) -> io::Result<()> {
+        let foreground = tcgetpgrp(io::stdin())?;
+        // an interactive shell that was killed leaves the terminal to a group without processes
+        if foreground != self.job && test_kill_process_group(foreground) != Err(Errno::SRCH) {
+            return Ok(());
+        }
+        // otherwise `SIGTTOU` would stop this process while it is in the background
+        blocked_during(|| {
+            tcsetpgrp(io::stdin(), self.job)?;
+            Ok(tcsetattr(io::stdin(), OptionalActions::Now, &self.modes)?)
+        })
     }
 }
 

@@ -40,6 +40,7 @@ use crate::report::{self, Report, RunEvent};
 use crate::signals::blocked_during;
 
 pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
+pub(crate) use tree::own_group_and_session;
 
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";

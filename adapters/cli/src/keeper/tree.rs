@@ -312,7 +312,7 @@ pub(super) fn check_proc() -> io::Result<()> {
 }
 
 /// The process group and the session of this process. `None` if they are not in our PID namespace.
-pub(super) fn own_group_and_session() -> [Option<Pid>; 2] {
+pub(crate) fn own_group_and_session() -> [Option<Pid>; 2] {
     if !cfg!(target_os = "linux") {
         return [Some(getpgrp()), getsid(None).ok()];
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -145,6 +146,36 @@ fn the_command_reads_from_the_terminal() {
         assert_eq!(shell.marks().wait_for("word"), "got hello\n");
         // `quorlock` releases the lock
         wait_for_death(shell.marks().pid("quorlock"));
+    }
+}
+
+/// A prompt for a password turns the echo off. An interactive shell also takes the terminal away from the script that has started it.
+#[test]
+fn the_terminal_is_restored_unless_the_command_ends_by_itself() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    for (options, rest, has_echo) in [
+        ("-c", "sleep 30", true),
+        ("-ic", "sleep 30; :", true),
+        ("-c", "kill -KILL $$", true),
+        ("-c", "exit 1", false),
+    ] {
+        let shell = Shell::start(Marks::new());
+        let script = format!("stty -echo; touch ready; {rest}");
+        let at_once = ["--ttl", "2s", "--kill-after", "0"];
+        shell.prepare(&fleet[0], &at_once, &["sh", options, &script]);
+        shell.press("sh -c 'sh start; read line; stty -a > part; mv part modes'\n");
+        shell.marks().wait_for("ready");
+        if rest.starts_with("sleep") {
+            Connection::to(&fleet[0]).call(&["DEL", "key"]);
+        }
+        shell.press("a line\n");
+        let modes = shell.marks().wait_for("modes");
+        assert_eq!(
+            modes.split_whitespace().any(|mode| mode == "echo"),
+            has_echo,
+            "{rest}"
+        );
     }
 }
 
