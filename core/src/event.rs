@@ -52,7 +52,7 @@ pub enum Event {
     Inspected(Inspected),
     /// The lock is no longer held, although it was not released.
     Lost(LeaseLost),
-    /// A node has started or stopped voting, or the reason why it does not vote has changed.
+    /// A node has started or stopped voting, or its problem or warning has changed.
     Node(NodeChange),
     /// A lock was released.
     Released(Released),
@@ -122,7 +122,8 @@ pub struct Extended {
     pub valid_until: Instant,
     /// The nodes that had renewed the lease when the quorum was complete.
     pub extended: NodeSet,
-    /// Nodes that did not have the key, and got it since the last renewal. They do not count as votes.
+    /// Nodes that did not have the key, and got it since the last renewal. A repair is no vote, but these nodes may have voted in
+    /// this renewal.
     pub repaired: NodeSet,
 }
 
@@ -260,7 +261,7 @@ pub enum NodeVerdict {
     HeldByOther,
     /// There was no key.
     Missing,
-    /// The client never asked this node for the lock.
+    /// The node needed no release: it has refused the lock, or the client never asked it.
     NeverAsked,
     /// Our key was deleted.
     Released,

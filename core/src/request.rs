@@ -211,7 +211,7 @@ pub enum RequestError {
         /// The limit.
         max: usize,
     },
-    /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows.
+    /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows, or too many releases are open.
     #[error(
         "this client has reached its limit of {limit} locks: release some, or raise `limits.locks`"
     )]

@@ -637,8 +637,8 @@ impl CoreClient {
             return Err(Problem::Connecting);
         }
         // New acquires may use only half of the limit, to leave room for their releases. Some commands are always sent: releases,
-        // renewals and repairs (other locks must not cost a held one), the `ZADD` after a `SET`, and subscriptions (which have
-        // their own limit).
+        // renewals and repairs (a held lock must not expire because of other locks), the `ZADD` after a `SET`, and subscriptions
+        // (which have their own limit).
         let has_right_of_way = command.id.release.is_some()
             || matches!(
                 operation,

@@ -99,7 +99,8 @@ impl Cluster {
         let is_seed = self
             .endpoint(node)
             .is_some_and(|it| self.config.seeds.contains(it));
-        // A single known id may be that of the sender, because a removed node keeps its id. But a small cluster has no more.
+        // A single known id may be that of the sender, because a removed node keeps its id. So we need two, unless our map has at
+        // most two ids.
         let is_familiar = known >= 2 || known * 2 >= self.ids.len();
         // the client asks a seed without slots only if its own map may be the wrong one
         if is_familiar || is_seed && !self.owners.contains(node) {

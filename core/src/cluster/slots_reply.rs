@@ -19,7 +19,7 @@ pub(crate) const COMMAND: [&[u8]; 2] = [b"CLUSTER", b"SLOTS"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SlotRange {
     pub(crate) first: HashSlot,
-    /// Part of the range.
+    /// The last slot, inclusive.
     pub(crate) last: HashSlot,
     /// `None` if the node has lost its address, or announces no host and has the port of another such primary.
     pub(crate) primary: Option<Endpoint>,

@@ -184,7 +184,7 @@ impl Handshake {
             }
             (HandshakeStep::Time, None) => self.info.set_clock(read_time(reply), sent, now),
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
-            // it has not answered `READONLY`: it accepts writes, or has refused this one for another reason
+            // this replica has not answered `READONLY`, so it may accept writes
             (HandshakeStep::RaiseScore, error)
                 if self.is_replica && (error.is_none() || !self.needs.cluster) =>
             {

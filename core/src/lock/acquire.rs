@@ -22,9 +22,8 @@
 //! can be free again, and the next owner needs a higher one. If a command has not succeeded, the client sends the script to the
 //! same node. The script gives the reason, or grants the lock after all.
 //!
-//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one is missing,
-//! each of these locks counts as refused on that node, and the client asks for it by script. For the next second, fewer locks share
-//! a `ZADD`.
+//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one is missing, the
+//! client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
 //! The script does two more things, which are not needed here. It refuses commands that are executed late: here, the client ends
 //! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
@@ -165,7 +164,7 @@ impl Acquisition {
         }
     }
 
-    /// What earlier rounds have shown; empty if no round was lost.
+    /// What the lock has learned so far. It is usually empty until a node refuses the lock.
     pub(crate) fn history(&self) -> &History {
         const NONE: &History = &History::NONE;
         self.history.as_deref().unwrap_or(NONE)
@@ -256,7 +255,7 @@ impl Acquisition {
         let repeated = history.last_round.as_ref().filter(|_| history.repeats > 0);
         let began = repeated.map_or(cx.now, |round| round.contest.began);
         if !cx.room()(group) {
-            // the first round may have stood in line too, so later requests may have come before it began
+            // a repeated round ranks by the arrival of its request, because its first round may have waited for room too
             let rank = repeated.map_or(cx.now, |_| self.received);
             cx.waiting_rounds.wait(self.id.index(), group, rank);
             let gives_up_at = match self.request.wait {
@@ -783,8 +782,8 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // A round that has just begun has few answers. So report why the previous round failed. Without one, do not blame silent
-        // nodes if the lock has spent most of its time in a queue, or if they usually need longer.
+        // A round that has just begun has few answers. So report why the previous round failed. If this is the first round, silent
+        // nodes count as failed only if it has lasted as long as the wait before it, and as long as two usual rounds.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -896,8 +895,8 @@ impl Acquisition {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
         match &mut self.state {
-            // Ask each node only once in a round. A broken connection may leave a command behind, which the node would execute
-            // after the release of this round.
+            // Do not ask a node again if it may have our key. A broken connection may leave a command behind, which the node would
+            // execute after the release of this round.
             State::Acquiring(round)
                 if grants && round.group.voters.contains(node) && !round.asked.contains(node) =>
             {
@@ -993,7 +992,7 @@ impl Acquisition {
         }
         round.asked.remove(node);
         if round.asked_again.contains(node) {
-            // the key from the first time moves with its slot
+            // an earlier command may have set our key, and that key moves with its slot
             round.asked_again.insert(to);
         }
         let mut group = round.group;

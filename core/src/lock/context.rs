@@ -49,7 +49,7 @@ pub(crate) struct Context {
     pub(crate) renewals: Renewals,
     /// Nodes with many unanswered commands; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
-    /// Locks whose next round waits for room, in the order in which they began to wait for it.
+    /// Locks whose next round waits for room, oldest first. A repeated round ranks by the arrival of its request.
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) early_rounds: usize,
@@ -158,8 +158,8 @@ impl Context {
         self.retarget_releases();
     }
 
-    /// Tells the caller if a node starts or stops refusing locks. No request fails while other nodes grant its lock, or while it
-    /// still waits.
+    /// Tells the caller if a node starts or stops refusing locks. The caller may not notice that otherwise: other nodes may grant
+    /// the locks, or the requests may go on waiting.
     pub(crate) fn watch_refusals(&mut self, node: NodeId, error: Option<&ServerError>) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
         let counts = |error: &ServerError| match error.kind() {
@@ -197,8 +197,8 @@ impl Context {
         self.batch() + self.uncounted_on(node)
     }
 
-    /// How many unanswered commands take no room from acquires: up to a batch of renewals. A client with many locks has that many
-    /// open for seconds.
+    /// The number of open renewals on a node, up to one batch. They do not count against the limit for acquires, because a client
+    /// with many locks keeps that many open for seconds.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
         self.renewals.open_on(node).min(self.batch())
     }

@@ -49,7 +49,7 @@ impl FormerOwner {
 
     /// Another owner has the key on this node, and the node will report its release.
     pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
-        // another end comes from a renewal, or from a new owner
+        // if the lease now ends at another time, it was renewed or the key has a new owner
         let is_same = |it: &Sighting| {
             let (end, former) = (now + left, it.at + it.left);
             end <= former + MARGIN && former <= end + MARGIN
@@ -76,7 +76,7 @@ impl FormerOwner {
 
     /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.
     ///
-    /// A key that was found deleted stays so, because the message may be about our own release of a lost round.
+    /// The nodes stay in `deleted_on`, because the message may be about our own release of a lost round.
     pub(crate) fn forget(&mut self, nodes: NodeSet) {
         self.held_on.retain(|it| !nodes.contains(it.node));
     }

@@ -111,8 +111,8 @@ impl History {
 
     /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
     /// `ZADD` has missed the counter of another lock, or if the key was free only after our `SET`. No client has outbid this lock,
-    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` took one, each miss could
-    /// cause several new ones, without end.
+    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` used a lead, each miss
+    /// could cause several new ones, without end.
     fn has_met_own_token(&self) -> bool {
         self.last_round.as_ref().is_some_and(|round| {
             !round.plain.is_empty() && round.token.map(FencingToken::get) == self.counters.highest()

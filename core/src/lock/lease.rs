@@ -568,7 +568,8 @@ impl Lease {
             && let Some(owner) = &self.upkeep.detached
             && !cx.is_deleting(**owner, node)
         {
-            // a second adoption gives the key back to this owner after each lost round, and would take it again
+            // Another client may still try to adopt the lock. It restores the former owner's key after each lost round, and takes it
+            // again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
         if is_late && vote == RenewalVote::HeldByOther {
@@ -684,7 +685,8 @@ impl Lease {
     }
 
     /// Takes the lock again on nodes that have lost the key, or were down before. This is safe because a quorum has just
-    /// confirmed that the lock is ours, so no other owner can have a quorum. A repaired node never counts as a vote.
+    /// confirmed that the lock is ours, so no other owner can have a quorum. A repair is no vote. The node votes again in the next
+    /// renewal.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
         let nodes = nodes.intersection(cx.nodes.responsive);
         self.may_hold = self.may_hold.union(nodes);
@@ -763,7 +765,7 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
             self.renew_soon(cx);
-            // a few locks need not spread their renewals that far
+            // 1 ms between locks is enough, so a client with few locks renews sooner
             self.renew_by(cx.now + Duration::from_millis(self.id.index() as u64));
         }
     }

@@ -85,13 +85,13 @@ pub(crate) struct PendingRelease {
     /// If set, the release does not delete the key, but gives it to this owner until this time. The owner is [`Owner::DONE`]
     /// after a finished job, or the detached owner after a failed adoption.
     pub(crate) next_owner: Option<(Owner, Instant)>,
-    /// The next owner gets the key for at least this time; see [`LATE_MARK`]. It is small, because each release has one.
+    /// The next owner gets the key for at least this time; see [`LATE_MARK`]. A `u16` keeps each release small.
     shortest_ttl_ms: u16,
     /// Nodes that have given the key to the next owner.
     given: NodeSet,
     /// Nodes that can't give the key to the next owner, so they delete it.
     only_delete: NodeSet,
-    /// Nodes whose replicas must confirm the mark of a job, and have not done so. No other answer replaces that.
+    /// Nodes whose replicas must confirm the mark of a job, and have not done so. Only a grant with enough replicas removes a node.
     pub(crate) unreplicated: NodeSet,
 }
 

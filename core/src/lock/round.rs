@@ -26,12 +26,13 @@ pub(crate) struct Round {
     pub(crate) started: Instant,
     /// Nodes that are being connected. They are asked when that is done.
     pub(crate) awaited: NodeSet,
-    /// Nodes that were sent the command.
+    /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it declines and can't have our
+    /// key.
     pub(crate) asked: NodeSet,
     pub(crate) granted: NodeSet,
     /// Another owner has the lock there, or our token was too low.
     pub(crate) refused: NodeSet,
-    /// Nodes without a connection, or whose answer was an error or got lost.
+    /// Nodes that can't vote, have declined or have timed out, or whose answer was an error or got lost.
     pub(crate) failed: NodeSet,
     /// Nodes that refused because their counter of tokens was not below our token.
     pub(crate) token_too_low: NodeSet,
@@ -56,7 +57,7 @@ pub(crate) struct Round {
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Contest {
-    /// The start of the first round of this contest. Each later round has kept the votes of the last one.
+    /// The start of the first round of this contest. Each later round has repeated the last one or has kept its votes.
     pub(crate) began: Instant,
     /// The number of rounds that have kept votes.
     pub(crate) kept: u32,
@@ -100,7 +101,7 @@ pub(crate) enum RoundAnswer {
 /// The vote of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
-    /// The node has refused, and certainly does not have our key.
+    /// This command has certainly not set our key, and the reason is not another owner.
     Declined,
     Failed,
     Granted,

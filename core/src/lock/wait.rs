@@ -288,12 +288,14 @@ impl Acquisition {
 
 /// Waiting inside the client: in a key queue, for latches, or for room on the nodes.
 impl Acquisition {
-    /// Whether the lock waits for other locks of this client. An adoption does not, because they are waiting for that very lock.
+    /// Whether the lock waits for other locks of this client. A single try does not. Neither does an adoption, because the other
+    /// locks wait for the lock that it adopts.
     pub(crate) fn waits_in_client(&self) -> bool {
         self.request.wait != Wait::Try && self.request.adopts.is_none()
     }
 
-    /// Whether the lock can let other clients go first until this time. That may take at most a quarter of its time.
+    /// Whether the lock can let other clients go first until this time. The pause may take at most a quarter of the time from its
+    /// request to its deadline.
     pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
         let latest = self.requested + until.duration_since(now) * 4;
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()

@@ -121,7 +121,7 @@ impl KeyQueue {
         self.waiting.remove(&place);
     }
 
-    /// Whether any lock waits behind the front.
+    /// Whether a lock waits behind the front, or a lock of several keys listens to this key.
     pub(super) fn has_waiters(&self) -> bool {
         !self.waiting.is_empty() || !self.subscribers.is_empty()
     }

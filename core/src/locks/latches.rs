@@ -63,7 +63,7 @@ impl Latches {
             }
         }
         // Now and then, the oldest sleeper reserves its free keys and pauses. Other clients can get them meanwhile, and its other
-        // keys may become free. Without that, a busy client would starve both.
+        // keys may become free. Without that, a busy client would starve this sleeper and the other clients.
         let one_in = u64::from(cx.config.max_handovers) + 1;
         let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
         // A rival needs the nodes that a lost round gives back. If the next sleeper took them at once, no client might ever win.

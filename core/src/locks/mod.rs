@@ -119,6 +119,8 @@ impl Closing {
 impl Locks {
     /// The locks over the nodes of `config`. Each node begins in the state [`NodeState::Connecting`](crate::commands::NodeState).
     ///
+    /// A Redis Cluster needs [`CoreClient`](crate::CoreClient), because `Locks` alone can't find its nodes.
+    ///
     /// # Errors
     /// See [`ConfigError`].
     pub fn new(config: impl Into<Arc<Config>>, now: Instant) -> Result<Self, ConfigError> {

@@ -114,8 +114,8 @@ impl Locks {
 }
 
 impl KeyQueues {
-    /// Reports the failure of a lock that never had a round. Without a `reason`, reports what holds up the lock, or the front of
-    /// its queue.
+    /// Reports the failure of a lock that waits inside the client. Without a `reason`, reports what holds up the lock, or the front
+    /// of its queue.
     pub(super) fn report_failure(
         &self,
         (locks, latches): (&Table, &Latches),
@@ -141,7 +141,7 @@ impl KeyQueues {
             holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
         let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
         if is_of_ticket && lock.request.adopts.is_none() {
-            // the nodes have refused the adoption before this lock, and the key may be free; only an outage holds up both
+            // These problems belong to an adoption ahead of this lock, and the key may be free. Report only an outage.
             problems.retain(|it| it.1 != Problem::NothingToAdopt);
             let group = cx.group(&lock.request.keys, cx.nodes.granting);
             let is_over = group.suffices_without(problems.iter().map(|it| it.0).collect());

@@ -72,12 +72,12 @@ pub struct ServerInfo {
     pub in_cluster: bool,
     /// Whether the server can send messages at any time, as RESP3 allows.
     pub pushes: bool,
-    /// The error of the server, if it refuses `INFO`. Then nothing else is known.
+    /// The error of the server, if it refuses `INFO`. Then the run id, the uptime and the clock are unknown.
     pub refusal: Option<ServerError>,
     /// The incarnation of the server.
     pub run_id: Option<RunId>,
     /// The time from the start of the second in which the server was started to the start of this connection. If the server does
-    /// not report its time, this may be a second too long.
+    /// not report its time, this may be up to a second too short.
     pub uptime: Option<Duration>,
 }
 
@@ -87,7 +87,7 @@ impl ServerInfo {
         self.run_id = field(info, b"run_id").and_then(RunId::new);
         let server_us: Option<u64> = number(info, b"server_time_usec");
         self.uptime = uptime(info, server_us.unwrap_or(0));
-        // the second is Valkey's
+        // Valkey calls this field `server_mode`
         let mode = field(info, b"redis_mode").or_else(|| field(info, b"server_mode"));
         self.in_cluster = mode == Some(b"cluster");
         self.first_incarnation = field(info, b"quorlock_first_incarnation") == Some(b"1");

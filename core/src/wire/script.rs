@@ -1,7 +1,7 @@
 //! The Lua scripts that nodes run, with their digests.
 //!
-//! Each script is a file in this directory. Its first lines describe the keys, the arguments and the answers. So you can run it
-//! with `redis-cli --eval`, and compare it with the scripts of a server.
+//! Each script is a file in this directory. Its first lines describe the keys, the arguments and the answers. You can run it with
+//! `redis-cli --eval`. The scripts that grant a lock need the text of `claim.lua` before their own.
 
 use bytes::BytesMut;
 use quorlock_resp::encode;

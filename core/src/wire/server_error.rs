@@ -153,7 +153,8 @@ impl ServerError {
         self.message.split(' ').next().unwrap_or_default()
     }
 
-    /// The words of the server, at most 256 bytes. They begin with the code word, also if Redis 6 has put other words before it.
+    /// The first 256 bytes of the error, made printable. The text begins with the code word, even if Redis 6 has put other words
+    /// before it.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
