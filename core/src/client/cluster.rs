@@ -33,19 +33,19 @@ impl CoreClient {
     /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
-    fn find_seeds_if_stuck(&mut self, owners: NodeSet, reaches_most: bool) -> NodeSet {
+    fn find_seeds_if_stuck(&mut self, primaries: NodeSet, reaches_most: bool) -> NodeSet {
         let now = self.locks.cx.now;
         let Some(cluster) = &mut self.cluster else {
             return NodeSet::EMPTY;
         };
-        if reaches_most || owners != cluster.owners || self.locks.table.holds_lock() {
+        if reaches_most || primaries != cluster.primaries || self.locks.table.holds_lock() {
             cluster.stuck_since = None;
         } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
             <= now
         {
             let seeds = self.find_seeds();
             if let Some(cluster) = &mut self.cluster {
-                cluster.doubtful = seeds.difference(cluster.owners);
+                cluster.doubtful = seeds.difference(cluster.primaries);
             }
             return seeds;
         }
@@ -82,7 +82,7 @@ impl CoreClient {
             if !asking {
                 self.locks.cx.topology.learn_slot(slot, to);
                 if let Some(cluster) = &mut self.cluster {
-                    cluster.owners.insert(to);
+                    cluster.primaries.insert(to);
                 }
                 self.want_slots(self.locks.cx.now);
             } else if let Some(cluster) = &mut self.cluster {
@@ -147,7 +147,7 @@ impl CoreClient {
             return reply;
         };
         let others = cluster
-            .owners
+            .primaries
             .intersection(ready)
             .difference(cluster.in_trouble);
         if !reply.ranges.is_empty() {
@@ -173,14 +173,17 @@ impl CoreClient {
             return;
         };
         // the client has asked another node since, which may know more; but all locks wait for the first map
-        let is_first = cluster.owners.is_empty() && !reply.ranges.is_empty();
+        let is_first = cluster.primaries.is_empty() && !reply.ranges.is_empty();
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
         if is_overtaken && !is_first {
             return;
         }
         // A seed may be cut off from the cluster. So ignore its map while the client holds a lock and can reach a primary.
-        let is_doubtful = cluster.doubtful.difference(cluster.owners).contains(node);
-        let reaches_primary = !cluster.owners.intersection(ready).is_empty();
+        let is_doubtful = cluster
+            .doubtful
+            .difference(cluster.primaries)
+            .contains(node);
+        let reaches_primary = !cluster.primaries.intersection(ready).is_empty();
         if is_doubtful && reaches_primary && self.locks.table.holds_lock() {
             return self.want_slots_later();
         }
@@ -194,21 +197,26 @@ impl CoreClient {
             let primary = match range.primary {
                 Some(endpoint) => self.find(endpoint),
                 // the client may still reach that primary
-                None => self.locks.cx.topology.owner(range.first),
+                None => self.locks.cx.topology.primary(range.first),
             };
             if let Some(node) = primary {
                 map.assign(range.first, range.last, node);
             }
         }
-        let owners = map.nodes();
+        let primaries = map.nodes();
         let mut whole = map.is_whole();
-        let seeds = self.find_seeds_if_stuck(owners, map.gives_most_slots_to(ready));
+        let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(ready));
         if let Some(cluster) = &mut self.cluster
-            && !owners.is_empty()
+            && !primaries.is_empty()
         {
-            (cluster.owners, cluster.ids) = (owners, reply.ids);
+            (cluster.primaries, cluster.ids) = (primaries, reply.ids);
             self.locks.set_slots(self.locks.cx.now, map);
-            let others = self.locks.cx.nodes.members.difference(owners.union(seeds));
+            let others = self
+                .locks
+                .cx
+                .nodes
+                .members
+                .difference(primaries.union(seeds));
             if !is_old {
                 whole &= self.retire(others);
             } else if is_first {
@@ -220,7 +228,7 @@ impl CoreClient {
             }
             whole &= !is_old;
         }
-        if whole && owners.iter().all(|node| self.is_ready(node)) {
+        if whole && primaries.iter().all(|node| self.is_ready(node)) {
             if let Some(cluster) = &mut self.cluster {
                 cluster.attempts = 0;
             }
@@ -239,7 +247,10 @@ impl CoreClient {
     /// Whether this is a seed that the locks must not use yet. The cluster may know it under an address that the client can't
     /// reach. Then the client would drop the seed when the map arrives, and could not renew a lock from it.
     pub(super) fn waits_for_map(&self, node: NodeId) -> bool {
-        let has_no_map = self.cluster.as_ref().is_some_and(|it| it.owners.is_empty());
+        let has_no_map = self
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.primaries.is_empty());
         has_no_map && self.locks.cx.nodes.info(node).is_none()
     }
 

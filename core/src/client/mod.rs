@@ -530,7 +530,7 @@ impl CoreClient {
             self.counts.push(command);
             return;
         }
-        let joins = command.is_plain_release();
+        let joins = command.is_joinable_release();
         // keys often differ only at their ends, so comparing the last bytes first saves most calls of `memcmp`
         let last = command.keys.first().last();
         let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;

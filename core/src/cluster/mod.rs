@@ -30,7 +30,7 @@ pub(crate) struct Cluster {
     /// The address of each node, including those that were dropped.
     pub(crate) endpoints: Vec<Endpoint>,
     /// Nodes that have slots, as far as we know.
-    pub(crate) owners: NodeSet,
+    pub(crate) primaries: NodeSet,
     /// The ids of all nodes in the map that the client uses.
     pub(crate) ids: BTreeSet<Vec<u8>>,
     /// Nodes that have answered `CLUSTERDOWN` or no usable map since their last usable one.
@@ -59,7 +59,7 @@ impl Cluster {
         Self {
             config,
             endpoints: Vec::new(),
-            owners: NodeSet::EMPTY,
+            primaries: NodeSet::EMPTY,
             ids: BTreeSet::new(),
             in_trouble: NodeSet::EMPTY,
             ignored_maps: 0,
@@ -103,7 +103,7 @@ impl Cluster {
         // most two ids.
         let is_familiar = known >= 2 || known * 2 >= self.ids.len();
         // the client asks a seed without slots only if its own map may be the wrong one
-        if is_familiar || is_seed && !self.owners.contains(node) {
+        if is_familiar || is_seed && !self.primaries.contains(node) {
             return true;
         }
         !has_others && (known > 0 || is_seed || self.ignored_maps >= MOST_IGNORED)

@@ -84,61 +84,61 @@ fn before_two_zeros(crc: u16) -> u16 {
     })
 }
 
-/// The owner of each slot, with one word for each slot. So it takes one step to look up an owner, or to learn a `MOVED`.
+/// The primary of each slot, with one word for each slot. So it takes one step to look up a primary, or to learn a `MOVED`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SlotMap {
-    owners: Vec<Option<NodeId>>,
-    /// How many slots have an owner.
+    primaries: Vec<Option<NodeId>>,
+    /// How many slots have a primary.
     assigned: usize,
 }
 
 impl SlotMap {
-    /// A map without any owners.
+    /// A map without any primaries.
     pub(crate) fn new() -> Self {
         Self {
-            owners: vec![None; usize::from(HashSlot::COUNT)],
+            primaries: vec![None; usize::from(HashSlot::COUNT)],
             assigned: 0,
         }
     }
 
-    /// The owner of a slot; `None` if it has none or the owner is not known.
-    pub(crate) fn owner(&self, slot: HashSlot) -> Option<NodeId> {
-        self.owners
+    /// The primary of a slot; `None` if it has none or the primary is not known.
+    pub(crate) fn primary(&self, slot: HashSlot) -> Option<NodeId> {
+        self.primaries
             .get(usize::from(slot.number()))
             .copied()
             .flatten()
     }
 
-    /// The nodes that vote on a key. If the owner of its slot is not known, this is one of the `usable` nodes, which will name
-    /// the owner. If there is no usable node, it is the first node of `all` that connects.
+    /// The nodes that vote on a key. If the primary of its slot is not known, this is one of the `usable` nodes, which will name
+    /// the primary. If there is no usable node, it is the first node of `all` that connects.
     pub(crate) fn group(&self, key: &[u8], usable: NodeSet, all: NodeSet) -> Group {
         let guess = || usable.iter().next();
-        let voter = self.owner(HashSlot::of(key)).or_else(guess);
+        let voter = self.primary(HashSlot::of(key)).or_else(guess);
         Group::new(voter.map_or(all, |node| NodeSet::from_iter([node])), 1)
     }
 
     /// Assigns the slots from `first` to `last`, including both, to a node.
     pub(crate) fn assign(&mut self, first: HashSlot, last: HashSlot, node: NodeId) {
         let range = usize::from(first.number())..=usize::from(last.number());
-        for owner in self.owners.get_mut(range).into_iter().flatten() {
-            self.assigned += usize::from(owner.replace(node).is_none());
+        for primary in self.primaries.get_mut(range).into_iter().flatten() {
+            self.assigned += usize::from(primary.replace(node).is_none());
         }
     }
 
     /// All nodes that have slots.
     pub(crate) fn nodes(&self) -> NodeSet {
-        self.owners.iter().copied().flatten().collect()
+        self.primaries.iter().copied().flatten().collect()
     }
 
     /// Whether these nodes have more than half of all slots.
     pub(crate) fn gives_most_slots_to(&self, nodes: NodeSet) -> bool {
-        let owners = self.owners.iter().flatten();
-        owners.filter(|it| nodes.contains(**it)).count() * 2 > self.owners.len()
+        let primaries = self.primaries.iter().flatten();
+        primaries.filter(|it| nodes.contains(**it)).count() * 2 > self.primaries.len()
     }
 
-    /// Whether each slot has an owner.
+    /// Whether each slot has a primary.
     pub(crate) fn is_whole(&self) -> bool {
-        self.assigned == self.owners.len()
+        self.assigned == self.primaries.len()
     }
 }
 
@@ -198,14 +198,14 @@ mod tests {
     #[test]
     fn the_word_that_came_last_counts() {
         let mut map = SlotMap::new();
-        assert_eq!((map.owner(slot(0)), map.nodes()), (None, NodeSet::EMPTY));
+        assert_eq!((map.primary(slot(0)), map.nodes()), (None, NodeSet::EMPTY));
         map.assign(slot(0), slot(8_000), node(0));
         // overlaps, and leaves a hole
         map.assign(slot(7_000), slot(16_381), node(5));
         map.assign(slot(16_383), slot(16_383), node(63));
         // the wrong way round: nothing
         map.assign(slot(9), slot(3), node(1));
-        for (number, owner) in [
+        for (number, primary) in [
             (0, Some(0)),
             (5, Some(0)),
             (6_999, Some(0)),
@@ -214,7 +214,7 @@ mod tests {
             (16_382, None),
             (16_383, Some(63)),
         ] {
-            assert_eq!(map.owner(slot(number)), owner.map(node), "{number}");
+            assert_eq!(map.primary(slot(number)), primary.map(node), "{number}");
         }
         assert_eq!(map.nodes(), [0, 5, 63].map(node).into_iter().collect());
         assert!(!map.is_whole());

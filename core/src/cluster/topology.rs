@@ -21,20 +21,20 @@ impl Topology {
     /// The nodes that vote on a key, if they are known.
     pub(crate) fn voters(&self, key: &[u8]) -> Option<NodeSet> {
         match self {
-            Self::Cluster(map) => map.owner(HashSlot::of(key)).map(NodeSet::from),
+            Self::Cluster(map) => map.primary(HashSlot::of(key)).map(NodeSet::from),
             Self::Whole(group) => Some(group.voters),
         }
     }
 
     /// The node that has a slot, if it is known.
-    pub(crate) fn owner(&self, slot: HashSlot) -> Option<NodeId> {
+    pub(crate) fn primary(&self, slot: HashSlot) -> Option<NodeId> {
         match self {
-            Self::Cluster(map) => map.owner(slot),
+            Self::Cluster(map) => map.primary(slot),
             Self::Whole(_) => None,
         }
     }
 
-    /// Whether the owner of each slot is known.
+    /// Whether the primary of each slot is known.
     pub(crate) fn knows_all_slots(&self) -> bool {
         match self {
             Self::Cluster(map) => map.is_whole(),
@@ -43,9 +43,9 @@ impl Topology {
     }
 
     /// A slot has moved, as `MOVED` says.
-    pub(crate) fn learn_slot(&mut self, slot: HashSlot, owner: NodeId) {
+    pub(crate) fn learn_slot(&mut self, slot: HashSlot, primary: NodeId) {
         if let Self::Cluster(map) = self {
-            map.assign(slot, slot, owner);
+            map.assign(slot, slot, primary);
         }
     }
 
@@ -54,8 +54,8 @@ impl Topology {
         match self {
             Self::Whole(_) => true,
             Self::Cluster(map) => map
-                .owner(HashSlot::of(key))
-                .is_none_or(|owner| owner == node),
+                .primary(HashSlot::of(key))
+                .is_none_or(|primary| primary == node),
         }
     }
 

@@ -162,12 +162,12 @@ impl Handshake {
                 // some servers say `standalone` although they serve slots, so the client asks them
                 self.needs.cluster &= field(reply, b"mode").map(text) == Some(b"standalone");
                 // some servers accept `HELLO 3` but stay with RESP2, which has no maps
-                self.settle(config, matches!(reply, Value::Map(_)), out);
+                self.send_setup(config, matches!(reply, Value::Map(_)), out);
             }
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
                 self.authenticate(config, out);
             }
-            (HandshakeStep::Auth, None) => self.settle(config, false, out),
+            (HandshakeStep::Auth, None) => self.send_setup(config, false, out),
             (HandshakeStep::ClientId, None) => self.identity.client_id = integer(reply),
             (HandshakeStep::InfoMemory, None) if !config.accept_eviction => {
                 if let Some(policy) = eviction(info) {
@@ -246,12 +246,12 @@ impl Handshake {
                 credentials.encode(out);
                 self.expect(HandshakeStep::Auth);
             }
-            None => self.settle(config, false, out),
+            None => self.send_setup(config, false, out),
         }
     }
 
     /// Writes all other commands at once.
-    fn settle(&mut self, config: &NodeConfig, resp3: bool, out: &mut BytesMut) {
+    fn send_setup(&mut self, config: &NodeConfig, resp3: bool, out: &mut BytesMut) {
         self.info.pushes = resp3;
         // this comes first, because the user may have rights in this database only
         if config.database != 0 {

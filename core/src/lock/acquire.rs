@@ -22,8 +22,8 @@
 //! can be free again, and the next owner needs a higher one. If a command has not succeeded, the client sends the script to the
 //! same node. The script gives the reason, or grants the lock after all.
 //!
-//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one is missing, the
-//! client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
+//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not, that
+//! is a *miss*: the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
 //! The script does two more things, which are not needed here. It refuses commands that are executed late: here, the client ends
 //! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
@@ -200,16 +200,16 @@ impl Acquisition {
     }
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
-        let is_late = self.request.wait.deadline() <= cx.now;
+        let is_past_deadline = self.request.wait.deadline() <= cx.now;
         if self.repeat_waits_for_room() {
             // the lock fails because the nodes are busy, and not because of its last token
             self.history_mut().last_round = None;
         }
         match &self.state {
-            State::Acquiring(_) => self.on_round_timeout(cx, is_late),
+            State::Acquiring(_) => self.on_round_timeout(cx, is_past_deadline),
             // a sleeper waits for another lock, so its own last round is out of date
             State::BackingOff(plan) if plan.is_asleep() => Next::FailQueued(None),
-            State::BackingOff(_) if is_late => self.fail_between_rounds(cx, None),
+            State::BackingOff(_) if is_past_deadline => self.fail_between_rounds(cx, None),
             State::BackingOff(plan) if plan.no_room => {
                 Next::FailQueued(Some(AcquireFailure::Unreachable))
             }
@@ -665,9 +665,9 @@ impl Acquisition {
 
     /// A quorum has granted the lock.
     fn win_round(&mut self, cx: &mut Context, round: Round) -> Next {
-        let is_late = cx.clock_went_back.is_some_and(|at| round.started <= at);
+        let clock_went_back = cx.clock_went_back.is_some_and(|at| round.started <= at);
         let validity = cx.validity(round.started, self.request.ttl);
-        let Some(validity) = validity.filter(|_| !is_late) else {
+        let Some(validity) = validity.filter(|_| !clock_went_back) else {
             return self.lose_round(cx, round);
         };
         cx.learn_from(&round);
@@ -762,11 +762,11 @@ impl Acquisition {
         }
     }
 
-    fn on_round_timeout(&mut self, cx: &mut Context, is_late: bool) -> Next {
+    fn on_round_timeout(&mut self, cx: &mut Context, is_past_deadline: bool) -> Next {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
         };
-        if !is_late && cx.now < round.ends {
+        if !is_past_deadline && cx.now < round.ends {
             if round.contest.asks_again(cx.now) {
                 let round = *round;
                 return self.ask_again(cx, round);
@@ -778,7 +778,7 @@ impl Acquisition {
         }
         let (open, mut round) = (*round, *round);
         round.expire();
-        if !is_late {
+        if !is_past_deadline {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
@@ -1007,12 +1007,12 @@ impl Acquisition {
         if !cx.topology.is_cluster() {
             return false;
         }
-        let owner = cx.topology.voters(self.request.keys.first());
-        let is_guess = owner != Some(round.group.voters) && !round.redirects.any();
+        let primary = cx.topology.voters(self.request.keys.first());
+        let is_guess = primary != Some(round.group.voters) && !round.redirects.any();
         round.group.voters.iter().any(|node| {
             if let Some(Problem::Quarantined(_)) = cx.nodes.problem(node, cx.now) {
                 // a seed in quarantine does not vote, but it will name the primary of the slot
-                return round.asked.is_empty() && owner.is_none();
+                return round.asked.is_empty() && primary.is_none();
             }
             // this seed may have left the cluster, and another one will name the primary
             let refusal = self.history().refusals.of(node).map(|it| &it.problem);

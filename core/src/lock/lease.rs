@@ -561,7 +561,8 @@ impl Lease {
             Err(_) => {}
         }
         renewal.count(node, vote);
-        let is_late = renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
+        let is_after_quorum =
+            renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         self.keys_last(cx.keys_end(self.ttl));
         if vote == RenewalVote::HeldByOther
@@ -572,10 +573,10 @@ impl Lease {
             // again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
-        if is_late && vote == RenewalVote::HeldByOther {
+        if is_after_quorum && vote == RenewalVote::HeldByOther {
             self.renew_early(cx);
         }
-        if is_late && vote == RenewalVote::Missing {
+        if is_after_quorum && vote == RenewalVote::Missing {
             self.repair(cx, node.into());
         } else {
             self.settle_renewal(cx);

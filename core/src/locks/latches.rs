@@ -83,7 +83,7 @@ impl Latches {
 
     /// The oldest sleeper of a key whose latch is free.
     fn next<'a>(&self, key: &'a Bytes) -> Option<(Instant, Id, &'a Bytes)> {
-        let first = (key.clone(), Instant::ORIGIN, Id::of_place(0));
+        let first = (key.clone(), Instant::ORIGIN, Id::MIN);
         let (of, since, id) = self.sleepers.range(first..).next()?;
         (of == key && !self.taken.contains_key(key)).then_some((*since, *id, key))
     }

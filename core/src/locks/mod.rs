@@ -426,9 +426,9 @@ impl Locks {
     /// Handles everything that is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.advance(now);
-        while let Some(place) = self.cx.nodes.timers.pop_due(now) {
+        while let Some(index) = self.cx.nodes.timers.pop_due(now) {
             let cx = &mut self.cx;
-            if let Some(node) = NodeId::new(place).filter(|it| cx.nodes.connected.contains(*it)) {
+            if let Some(node) = NodeId::new(index).filter(|it| cx.nodes.connected.contains(*it)) {
                 cx.nodes.on_timeout(now, &cx.config, node, &mut cx.commands);
                 self.on_node_change(node, None);
             }
@@ -690,9 +690,9 @@ impl Locks {
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
         let has_node = |group: Group| group.voters.contains(node);
-        while let Some(place) = self.cx.renewals.waiting.next(has_node) {
+        while let Some(index) = self.cx.renewals.waiting.next(has_node) {
             let locks = self.table.entries.len();
-            if let Some(id) = self.table.entries.id_at(place)
+            if let Some(id) = self.table.entries.id_at(index)
                 && self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks)) == Some(false)
             {
                 return;
@@ -703,9 +703,9 @@ impl Locks {
     /// Starts the rounds that wait for busy or connecting nodes, as far as there is room for them now.
     pub(crate) fn start_waiting_rounds(&mut self) {
         while let has_room = self.cx.room()
-            && let Some(place) = self.cx.waiting_rounds.next(has_room)
+            && let Some(index) = self.cx.waiting_rounds.next(has_room)
         {
-            if let Some(id) = self.table.entries.id_at(place) {
+            if let Some(id) = self.table.entries.id_at(index) {
                 self.acquiring(id, Acquisition::on_room);
             }
         }

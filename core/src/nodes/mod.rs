@@ -189,7 +189,7 @@ impl Nodes {
             None => self.entries.push(new),
         }
         self.members.insert(node);
-        self.settle(node);
+        self.update_sets(node);
         Some(node)
     }
 
@@ -271,7 +271,7 @@ impl Nodes {
             entry.message_due = Instant::NEVER;
         }
         put(&mut self.connected, node, connected);
-        self.settle(node);
+        self.update_sets(node);
         fresh && connected
     }
 
@@ -279,7 +279,7 @@ impl Nodes {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             entry.trust = trust;
         }
-        self.settle(node);
+        self.update_sets(node);
     }
 
     fn trust(&self, node: NodeId) -> Option<&Trust> {
@@ -605,7 +605,7 @@ impl Nodes {
     }
 
     /// Updates the sets of nodes after a change of this node.
-    fn settle(&mut self, node: NodeId) {
+    fn update_sets(&mut self, node: NodeId) {
         let Some(entry) = self.entries.get(node.index()) else {
             return;
         };

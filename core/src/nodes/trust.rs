@@ -172,7 +172,7 @@ impl Nodes {
     fn ask_to_arm(&mut self, node: NodeId, full_text: bool, commands: &mut VecDeque<Command>) {
         self.set_trust(node, Trust::Arming);
         let keys = Bytes::from_static(ARMED_KEY).into();
-        let id = (Id::of_place(0), u32::from(full_text));
+        let id = (Id::MIN, u32::from(full_text));
         commands.push_back(Command {
             full_text,
             ..Command::new(id, node.into(), keys, Instruction::Arm)

@@ -20,13 +20,11 @@ impl Id {
         generation: NonZeroU32::MAX,
     };
 
-    /// The name for an index without generations, such as that of a node.
-    pub(crate) const fn of_place(index: u32) -> Self {
-        Self {
-            index,
-            generation: NonZeroU32::MIN,
-        }
-    }
+    /// The lowest name.
+    pub(crate) const MIN: Self = Self {
+        index: 0,
+        generation: NonZeroU32::MIN,
+    };
 
     pub(crate) const fn index(self) -> usize {
         self.index as usize
@@ -48,7 +46,7 @@ impl Id {
 /// A slab: inserts, finds and removes entries in O(1), and reuses their memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Slab<T> {
-    slots: Vec<SlabEntry<T>>,
+    entries: Vec<SlabEntry<T>>,
     free: Vec<u32>,
     timers: Timers,
 }
@@ -62,36 +60,36 @@ struct SlabEntry<T> {
 impl<T> Slab<T> {
     pub(crate) fn new() -> Self {
         Self {
-            slots: Vec::new(),
+            entries: Vec::new(),
             free: Vec::new(),
             timers: Timers::default(),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slots.len() - self.free.len()
+        self.entries.len() - self.free.len()
     }
 
     /// Inserts a value, which may contain its own name.
     pub(crate) fn insert(&mut self, value: impl FnOnce(Id) -> T) -> Id {
         if let Some(index) = self.free.pop()
-            && let Some(slot) = self.slots.get_mut(index as usize)
+            && let Some(entry) = self.entries.get_mut(index as usize)
         {
-            let generation = slot.generation;
+            let generation = entry.generation;
             let id = Id { index, generation };
-            slot.value = Some(value(id));
+            entry.value = Some(value(id));
             return id;
         }
-        let index = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
+        let index = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
         let id = Id {
             index,
             generation: NonZeroU32::MIN,
         };
-        if self.slots.len() == self.slots.capacity() {
+        if self.entries.len() == self.entries.capacity() {
             // grows by less than `push` would, because entries are large
-            self.slots.reserve_exact(4 + self.slots.len() / 4);
+            self.entries.reserve_exact(4 + self.entries.len() / 4);
         }
-        self.slots.push(SlabEntry {
+        self.entries.push(SlabEntry {
             generation: NonZeroU32::MIN,
             value: Some(value(id)),
         });
@@ -99,16 +97,17 @@ impl<T> Slab<T> {
     }
 
     pub(crate) fn get(&self, id: Id) -> Option<&T> {
-        let slot = self.slots.get(id.index())?;
-        slot.value
+        let entry = self.entries.get(id.index())?;
+        entry
+            .value
             .as_ref()
-            .filter(|_| slot.generation == id.generation)
+            .filter(|_| entry.generation == id.generation)
     }
 
     pub(crate) fn get_mut(&mut self, id: Id) -> Option<&mut T> {
-        let slot = self.slots.get_mut(id.index())?;
-        if slot.generation == id.generation {
-            slot.value.as_mut()
+        let entry = self.entries.get_mut(id.index())?;
+        if entry.generation == id.generation {
+            entry.value.as_mut()
         } else {
             None
         }
@@ -119,18 +118,18 @@ impl<T> Slab<T> {
         self.get(id)?;
         self.free.push(id.index);
         self.timers.set(id.index(), Instant::NEVER);
-        let slot = self.slots.get_mut(id.index())?;
-        slot.generation = slot.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
-        slot.value.take()
+        let entry = self.entries.get_mut(id.index())?;
+        entry.generation = entry.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
+        entry.value.take()
     }
 
     /// The name of the entry at an index, if there is one.
     pub(crate) fn id_at(&self, index: usize) -> Option<Id> {
-        let slot = self.slots.get(index)?;
-        slot.value.as_ref()?;
+        let entry = self.entries.get(index)?;
+        entry.value.as_ref()?;
         Some(Id {
             index: u32::try_from(index).ok()?,
-            generation: slot.generation,
+            generation: entry.generation,
         })
     }
 
@@ -158,12 +157,12 @@ impl<T> Slab<T> {
 
     /// The names of all entries, for loops that change the table.
     pub(crate) fn ids(&self) -> Vec<Id> {
-        let places = 0..self.slots.len();
-        places.filter_map(|index| self.id_at(index)).collect()
+        let indices = 0..self.entries.len();
+        indices.filter_map(|index| self.id_at(index)).collect()
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
-        self.slots.iter().filter_map(|slot| slot.value.as_ref())
+        self.entries.iter().filter_map(|entry| entry.value.as_ref())
     }
 }
 

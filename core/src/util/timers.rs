@@ -13,14 +13,14 @@ const ABSENT: u32 = u32::MAX;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Timers {
     heap: Vec<HeapEntry>,
-    /// The place of each index in `heap`, or `ABSENT`.
-    places: Vec<u32>,
+    /// The position of each index in `heap`, or `ABSENT`.
+    positions: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct HeapEntry {
     at: Instant,
-    slot: u32,
+    index: u32,
 }
 
 impl Timers {
@@ -30,37 +30,37 @@ impl Timers {
     }
 
     /// Sets the deadline of an index; `NEVER` clears it.
-    pub(crate) fn set(&mut self, slot: usize, at: Instant) {
+    pub(crate) fn set(&mut self, index: usize, at: Instant) {
         if at == Instant::NEVER {
-            self.clear(slot);
+            self.clear(index);
             return;
         }
-        let Ok(number) = u32::try_from(slot) else {
+        let Ok(number) = u32::try_from(index) else {
             return;
         };
-        let entry = HeapEntry { at, slot: number };
-        match self.place(slot) {
-            Some(place) if self.heap.get(place) == Some(&entry) => {}
-            Some(place) => self.settle(place, entry),
+        let entry = HeapEntry { at, index: number };
+        match self.position(index) {
+            Some(position) if self.heap.get(position) == Some(&entry) => {}
+            Some(position) => self.sift(position, entry),
             None => {
-                if self.places.len() <= slot {
-                    self.places.resize(slot + 1, ABSENT);
+                if self.positions.len() <= index {
+                    self.positions.resize(index + 1, ABSENT);
                 }
                 self.heap.push(entry);
-                self.settle(self.heap.len() - 1, entry);
+                self.sift(self.heap.len() - 1, entry);
             }
         }
     }
 
-    fn clear(&mut self, slot: usize) {
-        if let Some(place) = self.place(slot)
+    fn clear(&mut self, index: usize) {
+        if let Some(position) = self.position(index)
             && let Some(last) = self.heap.pop()
         {
-            if let Some(number) = self.places.get_mut(slot) {
+            if let Some(number) = self.positions.get_mut(index) {
                 *number = ABSENT;
             }
-            if place < self.heap.len() {
-                self.settle(place, last);
+            if position < self.heap.len() {
+                self.sift(position, last);
             }
         }
     }
@@ -68,31 +68,31 @@ impl Timers {
     /// Takes the first deadline, if it is not after `now`, and returns its index.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<usize> {
         let entry = self.heap.first().filter(|entry| entry.at <= now)?;
-        let slot = entry.slot as usize;
-        self.clear(slot);
-        Some(slot)
+        let index = entry.index as usize;
+        self.clear(index);
+        Some(index)
     }
 
     /// The deadline of an index.
-    pub(crate) fn get(&self, slot: usize) -> Option<Instant> {
-        self.heap.get(self.place(slot)?).map(|entry| entry.at)
+    pub(crate) fn get(&self, index: usize) -> Option<Instant> {
+        self.heap.get(self.position(index)?).map(|entry| entry.at)
     }
 
-    fn place(&self, slot: usize) -> Option<usize> {
-        let place = *self.places.get(slot)?;
-        (place != ABSENT).then_some(place as usize)
+    fn position(&self, index: usize) -> Option<usize> {
+        let position = *self.positions.get(index)?;
+        (position != ABSENT).then_some(position as usize)
     }
 
-    /// Puts an entry into the heap, at `place` or where it belongs above or below.
-    fn settle(&mut self, mut place: usize, entry: HeapEntry) {
-        while let Some(parent) = place.checked_sub(1).map(|it| it / 2)
+    /// Puts an entry into the heap, at `position` or where it belongs above or below.
+    fn sift(&mut self, mut position: usize, entry: HeapEntry) {
+        while let Some(parent) = position.checked_sub(1).map(|it| it / 2)
             && let Some(above) = self.heap.get(parent).filter(|above| entry < **above)
         {
-            self.put(place, *above);
-            place = parent;
+            self.put(position, *above);
+            position = parent;
         }
         loop {
-            let left = 2 * place + 1;
+            let left = 2 * position + 1;
             let (child, below) = match self.heap.get(left..) {
                 Some([first, second, ..]) if second < first => (left + 1, *second),
                 Some([first, ..]) => (left, *first),
@@ -101,18 +101,18 @@ impl Timers {
             if entry < below {
                 break;
             }
-            self.put(place, below);
-            place = child;
+            self.put(position, below);
+            position = child;
         }
-        self.put(place, entry);
+        self.put(position, entry);
     }
 
-    fn put(&mut self, place: usize, entry: HeapEntry) {
-        if let Some(there) = self.heap.get_mut(place)
-            && let Some(number) = self.places.get_mut(entry.slot as usize)
+    fn put(&mut self, position: usize, entry: HeapEntry) {
+        if let Some(there) = self.heap.get_mut(position)
+            && let Some(number) = self.positions.get_mut(entry.index as usize)
         {
             *there = entry;
-            *number = u32::try_from(place).unwrap_or(ABSENT);
+            *number = u32::try_from(position).unwrap_or(ABSENT);
         }
     }
 }
@@ -130,27 +130,27 @@ mod tests {
         let mut timers = Timers::default();
         let mut model = BTreeMap::new();
         for _ in 0..50_000 {
-            let slot = (random.next() % 50) as usize;
+            let index = (random.next() % 50) as usize;
             let at = Instant::since_origin(Duration::from_nanos(random.next() % 1_000));
             match random.next() % 4 {
                 0 => {
-                    timers.clear(slot);
-                    model.remove(&slot);
+                    timers.clear(index);
+                    model.remove(&index);
                 }
                 1 => {
                     let due = timers.pop_due(at);
-                    let expected = model.iter().map(|(slot, at)| (*at, *slot)).min();
+                    let expected = model.iter().map(|(index, at)| (*at, *index)).min();
                     let expected = expected.filter(|(first, _)| *first <= at);
-                    assert_eq!(due, expected.map(|(_, slot)| slot));
-                    due.map(|slot| model.remove(&slot));
+                    assert_eq!(due, expected.map(|(_, index)| index));
+                    due.map(|index| model.remove(&index));
                 }
                 _ => {
-                    timers.set(slot, at);
-                    model.insert(slot, at);
+                    timers.set(index, at);
+                    model.insert(index, at);
                 }
             }
             assert_eq!(timers.next(), model.values().min().copied());
-            assert_eq!(timers.get(slot), model.get(&slot).copied());
+            assert_eq!(timers.get(index), model.get(&index).copied());
             assert!(timers.heap.len() == model.len(), "no stale entries");
         }
         timers.set(7, Instant::NEVER);

@@ -219,7 +219,7 @@ impl Command {
     }
 
     /// Whether this is the release of one key, which can be sent together with others.
-    pub(crate) const fn is_plain_release(&self) -> bool {
+    pub(crate) const fn is_joinable_release(&self) -> bool {
         let is_release = matches!(self.instruction, Instruction::Release { queue: None, .. });
         is_release && !self.keys.are_several() && !self.asking && !self.full_text
     }
