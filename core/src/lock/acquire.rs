@@ -460,8 +460,12 @@ impl Acquisition {
                 return Next::Stay;
             }
         }
-        let answer = answer.map(|_| AcquireReply::Granted);
-        self.on_vote(cx, (node, attempt), answer)
+        match answer {
+            Ok(true) => self.on_vote(cx, (node, attempt), Ok(AcquireReply::Granted)),
+            // the round is over, and this answer does not say who has the lock
+            Ok(false) => Next::Stay,
+            Err(error) => self.on_vote(cx, (node, attempt), Err(error)),
+        }
     }
 
     /// The place that an acquire asks for in the fair queues, if there are any. A single try gets no place, and neither does a
