@@ -23,7 +23,7 @@ impl Random {
     /// A random time from zero to `span`.
     pub(crate) fn up_to(&mut self, span: Duration) -> Duration {
         let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.next() % nanos.saturating_add(1).max(1))
+        Duration::from_nanos(self.next() % nanos.saturating_add(1))
     }
 
     /// A random time from `span / 2` to `span`.

@@ -125,7 +125,7 @@ pub enum CommandError {
     #[error("the connection ended before the answer came")]
     ConnectionLost,
     /// The command was never sent, or the client could not follow its redirect. An inspection also reports a silent node this way.
-    #[error("not sent: {0}")]
+    #[error("{0}")]
     NotSent(Problem),
     /// The server has answered with an error.
     #[error("{0}")]
