@@ -946,9 +946,12 @@ impl Acquisition {
 /// these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
     let others = cx.nodes.granting.union(round.awaited);
-    !round.awaited.is_empty()
-        && !round.group.suffices_with(others)
-        && round.group.suffices_with(others.union(cx.nodes.suspects()))
+    let (group, suspects) = (round.group, cx.nodes.suspects());
+    let lacks_voters = !group.suffices_with(others) && group.suffices_with(others.union(suspects));
+    // the nodes that have refused may be the ones with wrong clocks, where keys outlive their leases
+    let may_be_outvoted =
+        group.suffices_with(suspects.union(round.awaited).difference(round.refused));
+    !round.awaited.is_empty() && (lacks_voters || may_be_outvoted)
 }
 
 /// In a cluster, the node that votes can change during a round.

@@ -1899,3 +1899,19 @@ fn a_waiter_goes_on_after_two_of_three_nodes_have_swapped_their_addresses() {
         !first.is_held() && second.token() > first.token()
     }));
 }
+
+#[test]
+fn a_new_client_locks_although_a_key_has_outlived_its_lease_on_a_slow_clock() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed).rough();
+        (0..3).for_each(|node| world.set_ahead(node, INTERVAL));
+        let [crashed] = connected(&world);
+        let guard = world.run(crashed.lock("key").acquire()).unwrap();
+        pass(&world, SECOND);
+        let _ticket = guard.detach().unwrap();
+        world.set_ahead(0, Duration::ZERO);
+        pass(&world, SECOND * 12);
+        let client = world.builder().build().unwrap();
+        world.run(client.lock("key").try_acquire()).is_ok()
+    }));
+}
