@@ -267,9 +267,10 @@ impl Lease {
         if let Some(detached) = request.adopts {
             lease.upkeep.detached = Some(Box::new(detached.owner));
         }
-        // a node in quarantine was not asked, but it accepts a repair
-        let quarantined = cx.nodes.responsive.difference(cx.nodes.granting);
-        if !round.refused.is_empty() || !missing.intersection(quarantined).is_empty() {
+        // a node that was in quarantine, or has refused the token, may accept a repair
+        let busy = cx.busy.intersection(cx.nodes.granting);
+        let repairable = cx.nodes.responsive.difference(busy);
+        if !round.refused.is_empty() || !missing.intersection(repairable).is_empty() {
             lease.renew_early(cx);
         } else if !round.failed.intersection(cx.busy).is_empty() {
             // these nodes were left out, and get the key after a renewal

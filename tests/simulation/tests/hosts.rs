@@ -1915,3 +1915,15 @@ fn a_new_client_locks_although_a_key_has_outlived_its_lease_on_a_slow_clock() {
         world.run(client.lock("key").try_acquire()).is_ok()
     }));
 }
+
+#[test]
+fn a_node_that_has_refused_a_token_as_too_high_gets_the_key_soon() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed).distant(&[0, 10, 100]);
+        world.set_ahead(0, Duration::from_millis(2_600));
+        let client = world.builder().build().unwrap();
+        let _guard = world.run(client.lock("key").try_acquire()).unwrap();
+        pass(&world, SECOND);
+        world.look(1, &"key".into()).is_some()
+    }));
+}
