@@ -13,7 +13,7 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The server was the node with this name a short time ago, and its votes under that name may still count. It votes again when
+    /// The server was the node with this name a short time ago, and its votes under that name may still count. It does not vote until
     /// the longest lease has passed.
     AddressChanged(Box<str>),
     /// This user may not raise the counters of fencing tokens. Contains the server's message.
@@ -141,7 +141,7 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AddressChanged(other) => write!(f, "this server has just voted as {other}, so it does not vote here for max_ttl"),
+            Self::AddressChanged(other) => write!(f, "this server has just voted as {other}, so it does not vote here for at least max_ttl"),
             Self::NotNext(_) => f.write_str("another client is ahead in the queue"),
             Self::CannotCount(words) => write!(
                 f,
