@@ -241,8 +241,8 @@ pub(crate) enum Action {
     /// CMD gets these variables: QUORLOCK_KEY, QUORLOCK_OWNER, QUORLOCK_VALID_UNTIL_MS (the end of the first lease, as Unix time
     /// in ms) and QUORLOCK_TOKEN. This fencing token is a number that rises each time KEY is locked. Send it with every write, so
     /// that the storage can refuse a token below the highest one that it has seen. With several keys, QUORLOCK_KEYS and
-    /// QUORLOCK_TOKENS have a line for each key (KEY and KEY=TOKEN), and replace KEY, OWNER and TOKEN. CMD does not get
-    /// QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords.
+    /// QUORLOCK_TOKENS have a line for each key (KEY and KEY=TOKEN), and replace QUORLOCK_KEY, QUORLOCK_OWNER and QUORLOCK_TOKEN.
+    /// CMD does not get QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords.
     ///
     /// quorlock passes signals on to CMD. If the lock can't be renewed, quorlock ends CMD, and all processes that CMD has started,
     /// before another client can get the lock. That works even if quorlock itself is killed or suspended. It can't end processes of
@@ -489,8 +489,8 @@ pub(crate) struct RunArgs {
     ///
     /// 0 is a single try. Any other time includes connecting to the nodes, so a very short one may end before the first try.
     /// The default is 60s: with the default --max-ttl, that is longer than the quarantine of new servers. With --every and no
-    /// --wait, quorlock waits up to half of the interval while another host runs CMD. With --every or --at-least, silent nodes
-    /// can add up to 2s.
+    /// --wait, quorlock waits longer once it has seen that another host runs CMD: up to half of the interval. With --every or
+    /// --at-least, silent nodes can add up to 2s.
     #[arg(long, short, value_parser = wait)]
     wait: Option<Duration>,
 

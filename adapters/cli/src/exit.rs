@@ -39,7 +39,7 @@ impl Exit {
     pub(crate) const UNAVAILABLE: Self = Self::new(69);
     /// The operating system lacks something that `quorlock` needs (`EX_OSERR`).
     pub(crate) const SYSTEM: Self = Self::new(71);
-    /// The lock was lost while the command ran (`EX_IOERR`).
+    /// The lock was lost before the command ended, or too few nodes know that the job is done (`EX_IOERR`).
     pub(crate) const LOST: Self = Self::new(74);
     /// Another client held the lock for too long, or a node is in quarantine (`EX_TEMPFAIL`).
     pub(crate) const NOT_YET: Self = Self::new(75);

@@ -28,7 +28,7 @@ pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 /// How many digits of an owner tell one client from another.
 const ID: usize = 8;
 
-/// A client that only reads.
+/// A client that takes no locks.
 pub(crate) struct Observer {
     pub(crate) client: Client,
     urls: Vec<NodeUrl>,
@@ -110,8 +110,8 @@ impl Holding {
 }
 
 impl Observer {
-    /// Starts a client, and waits until it knows the state of each node. With `fencing`, it uses only the nodes where this user may
-    /// raise the token counters.
+    /// Starts a client, and waits until it knows the state of each node. With [`Fencing::On`], it uses only the nodes where this
+    /// user may raise the token counters.
     ///
     /// # Errors
     /// The configuration is not valid.

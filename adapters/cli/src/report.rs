@@ -203,7 +203,7 @@ impl ReleasedLine {
         extensions: u64,
     ) -> Self {
         let release = &part.told;
-        // in a cluster, an open release may have gone on to another node
+        // If an unconfirmed node was not asked, a cluster has redirected the release to it. Then no node counts as confirmed.
         let was_asked = |name: &String| {
             let mut nodes = release.nodes();
             nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)

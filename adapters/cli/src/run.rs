@@ -203,7 +203,7 @@ async fn session(
 
 /// The result of [`acquire`].
 enum Granted {
-    /// The job of `--every` is done. It may run again after this time.
+    /// The job is done. It may run again after this time.
     DoneElsewhere(Duration),
     Lock(MultiGuard),
 }

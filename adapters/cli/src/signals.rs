@@ -70,8 +70,8 @@ impl Signals {
 
 /// Blocks all signals but the real-time ones during `work`. A process that `work` starts must [`unblock`] them.
 ///
-/// Start processes in this way. Otherwise Ctrl-Z could stop the child before `exec`. The parent would wait for it without stopping,
-/// and the shell would wait for the parent.
+/// `quorlock` starts the keeper in this way. Otherwise Ctrl-Z could stop the keeper before `exec`. `quorlock` would wait for it
+/// without stopping, and the shell would wait for `quorlock`.
 pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let named: SigSet = Named::iterator().collect();
     let before = named.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;

@@ -195,8 +195,8 @@ impl Supervisor {
     }
 }
 
-/// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores it only
-/// after a job that has died by a signal, and `quorlock` usually exits with a status.
+/// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores the terminal
+/// only if a signal has killed `quorlock` itself, but `quorlock` usually exits with a status.
 struct SavedTerminal {
     modes: Termios,
     /// The process group of `quorlock`.

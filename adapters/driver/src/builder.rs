@@ -166,8 +166,8 @@ impl Builder {
         self
     }
 
-    /// Sets how TLS connections are made. They are used for all nodes and sentinels whose URLs begin with `rediss://` or
-    /// `valkeys://`. By default, a server needs a certificate that the operating system trusts.
+    /// Sets how TLS connections are made. The client uses TLS for URLs with the scheme `rediss` or `valkeys`, with or without
+    /// `+sentinel`. By default, a server needs a certificate that the operating system trusts.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);

@@ -73,7 +73,7 @@ pub enum AcquireError {
     /// The client was closed, or its runtime was dropped.
     #[error("the client is closed")]
     Closed,
-    /// Other clients hold the lock on some nodes, and the remaining nodes are too few for a quorum.
+    /// Other owners hold the lock on some nodes, and the remaining nodes are too few for a quorum.
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key
@@ -250,8 +250,8 @@ pub struct Refusal {
     pub nodes: usize,
     /// Each node that did not grant the lock, with its last reason.
     pub problems: Box<[(String, Problem)]>,
-    /// Whether another guard of this client holds one of the keys. This misses guards of several keys, and a single try or an
-    /// adoption that has overtaken a waiter of this client.
+    /// Whether another guard of this client holds one of the keys. The client does not notice a guard of several keys. Nor does it
+    /// notice a guard from a single try or an adoption that has overtaken one of its waiters.
     pub held_here: bool,
     /// Whether the request had a [`Ticket`](crate::Ticket).
     pub had_ticket: bool,

@@ -150,8 +150,8 @@ impl Guard {
         }
     }
 
-    /// The loss that a renewal has shown, or that the answers to the release show. They came at the time `at`. After the end of validity,
-    /// they show no loss: the key may have expired after the work.
+    /// The loss that a renewal or the release has shown. The answers to the release came at the time `at`. If that is after the end
+    /// of validity, they prove no loss: the key may have expired after the work.
     fn loss_in(&self, report: ReleaseReport, at: quorlock_core::Instant) -> Option<Lost> {
         let valid_until = self.valid_until();
         let (known, in_time) = self.state.read(|it| (it.lost(at), at < it.valid_until));

@@ -179,8 +179,8 @@ impl Job {
         self
     }
 
-    /// Lets [`acquire_within`](Self::acquire_within) wait for up to `span` in all, if it sees within its `patience` that another
-    /// host runs the job. That also works with a `patience` of zero.
+    /// Raises the time limit of [`acquire_within`](Self::acquire_within) to `span` once this host has seen that another host runs
+    /// the job. The limit stays raised even if the nodes fail afterwards. This also works with a `patience` of zero.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -374,8 +374,8 @@ impl Job {
         within(&**client.runtime(), span, work).await.ok()
     }
 
-    /// How long the mark of a successful job must last. This host has [`waited`](crate::Grant::waited) for its turn, and then the
-    /// work `ran`. All hosts that wait for its end must see the mark, even if the job has taken long.
+    /// How long the mark of a successful job must last. [`waited`](crate::Grant::waited) is how long this host has waited for the
+    /// lock, and `ran` is how long the work took. Even after a long run, the mark lasts long enough for waiting hosts.
     #[must_use]
     pub fn rest(&self, waited: Duration, ran: Duration) -> Duration {
         let mut rest = self.done_for.saturating_sub(ran);
@@ -512,7 +512,7 @@ struct Doubt {
     marks_end: Instant,
     /// The nodes that have the mark, and those that have not answered. Empty if this host has seen no mark.
     problems: Box<[(String, Problem)]>,
-    /// The nodes that could not be used in the last look for the mark that has failed.
+    /// The nodes that this host could not use when it last failed to read the mark.
     outage: Box<[(String, Problem)]>,
 }
 

@@ -24,8 +24,7 @@ pub(crate) struct LockProgress {
     pub(crate) valid_until: Instant,
     /// The length of the lease that was last requested.
     pub(crate) ttl: Ttl,
-    /// An eighth of the validity that was left after the last grant or renewal, in milliseconds. It is small, because each lock
-    /// has one.
+    /// An eighth of the validity that was left after the last grant or renewal, in milliseconds. A `u16` keeps each lock small.
     longest_notice_ms: u16,
     /// Why the lock has ended, perhaps before it was granted.
     pub(crate) ended: Option<LostCause>,

@@ -21,7 +21,7 @@ pub struct Metrics {
     pub acquired: u64,
     /// The total time that the client waited for them.
     pub waited: Duration,
-    /// Requests that failed because another client had the lock, including the tries of waiting semaphores.
+    /// Requests that failed because another owner had the lock, including the tries of waiting semaphores.
     pub contended: u64,
     /// Requests that failed for another reason. Requests that the caller drops do not count.
     pub failed: u64,

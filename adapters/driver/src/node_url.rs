@@ -1,4 +1,4 @@
-//! Node URLs, such as `redis://[user[:password]@]host[:port][/db]`, `unix:///path?db=&user=&pass=` and
+//! Node URLs, such as `redis://[[user]:password@]host[:port][/db]`, `unix:///path?db=&user=&pass=` and
 //! `redis+sentinel://..`. A URL without a scheme is `host[:port]` or `/path`.
 //!
 //! The forms come from the registrations of `redis` and `rediss` at IANA and, for `unix://`, from the Redis clients for
@@ -153,7 +153,7 @@ fn has_broken_scheme(text: &str) -> bool {
     }
 }
 
-/// The parts of `[user[:password]@]address[/path][?query]`.
+/// The parts of `[[user]:password@]address[/path][?query]`.
 struct UrlParts<'a> {
     username: Option<&'a str>,
     password: Option<&'a str>,
@@ -293,7 +293,7 @@ pub enum UrlFault {
     Utf8(&'static str),
 }
 
-/// `[user[:password]@]host[:port][/db][?db=&protocol=]`
+/// `[[user]:password@]host[:port][/db][?db=&protocol=]`
 fn tcp(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let target = Target::Fixed(address(url.address, DEFAULT_PORT, tls)?);
     let mut database = url.path.to_owned();
@@ -435,7 +435,7 @@ fn decoded(text: &str, what: &'static str) -> Result<String, UrlFault> {
 /// The port of a sentinel if the URL has none.
 const SENTINEL_PORT: u16 = 26379;
 
-/// `[user[:password]@]host[:port]/NAME[/db][?sentinel=..]`. User, password and database are those of the primary.
+/// `[[user]:password@]host[:port]/NAME[/db][?sentinel=..]`. User, password and database are those of the primary.
 fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let sentinel = |text: &str| match address(text, SENTINEL_PORT, tls.clone()) {
         Err(UrlFault::List) => Err(UrlFault::SentinelList),

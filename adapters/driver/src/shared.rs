@@ -124,8 +124,8 @@ pub(crate) struct Shared {
     inspected: u64,
     /// Empty; kept to reuse its memory for the inbox.
     submissions: Vec<Submission>,
-    /// The task runs at this time even if nothing wakes it. `None` if it may sleep for more than a second. So a suspend of
-    /// the machine delays it by a second at most.
+    /// The task runs at this time even if nothing wakes it. `None` if that is more than a second away, and then a caller wakes it.
+    /// So a suspend of the machine delays a request by a second at most.
     pub(crate) runs_at: Option<Instant>,
     /// The next request will probably come alone, because the last results were for few callers. That request clears this.
     pub(crate) is_quiet: bool,

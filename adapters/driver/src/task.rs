@@ -136,7 +136,7 @@ impl Driver {
         }
     }
 
-    /// One round of the loop. `last` is true in the last round of a poll. Returns true if the task may sleep now.
+    /// One turn of the loop. `last` is true once in [`TURNS`] turns without a sleep. Returns true if the task may sleep now.
     fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> bool {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
@@ -392,7 +392,7 @@ impl Future for Driver {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         // Other tasks may be about to make requests. If they run first, one write to each node carries all of them.
-        // After a long pause they have had their time, and the next poll may be as far away.
+        // After a long pause, this task does not yield: the others have had their time, and its next poll may come just as late.
         if !this.gathered && !this.is_quiet && this.client.now() < this.turned_at + LONG_PAUSE {
             this.gathered = true;
             cx.waker().wake_by_ref();

@@ -82,7 +82,7 @@ const TRY_EVERY: u32 = 5;
 pub struct AllOrNothing {
     wait: Wait,
     patience: Duration,
-    /// How long the caller holds its parts in this round while it gets no further one.
+    /// In this round, the caller releases its parts after it has waited this long for a missing one.
     hold_for: Duration,
     /// The state of the random number generator.
     random: u64,

@@ -51,7 +51,7 @@ where
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted
 /// and released many times. After the first refusal, the client holds the granted parts for a short time while it waits for
 /// the others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
-/// refusals. It also doubles whenever the nodes of a part take more than a second to answer a single try.
+/// refusals. It also doubles whenever a single try gets no answer in time. The first try has one second.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest

@@ -72,8 +72,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
-/// `Semaphore`. After its first try of all permits, a caller tries at most 40 a second. So a lone caller may need 25 s to find the
-/// one that has become free among 1,000.
+/// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a
+/// second. So a lone caller may need 25 s to find the one that has become free among 1,000.
 ///
 /// ```no_run
 /// # async fn render(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
@@ -138,7 +138,8 @@ impl Semaphore {
     ///
     /// # Errors
     /// The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is refused
-    /// permanently only counts if all are. [`AcquireError::Deadline`] does not hide an outage that another permit has met.
+    /// permanently only counts if all are. If the last error is [`AcquireError::Deadline`], an earlier
+    /// [`AcquireError::Unreachable`] replaces it.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -182,7 +183,7 @@ impl Semaphore {
             Box::pin(wait_for(permit.clone(), left, gives_up).map(|decided| (decided, client)))
         };
         let wait = |permit: &&Request| wait_unless(permit, AcquireError::is_final);
-        // a full client refuses new callers, but a caller that already waits must not lose its other permits
+        // `TooManyLocks` ends the wait of a new caller. A caller that already waits asks for its further permits again.
         let wait_too = |permit: &&Request| wait_unless(permit, |it| it.is_final() && !is_full(it));
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(wait));

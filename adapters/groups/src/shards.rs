@@ -84,7 +84,7 @@ impl Shards {
     }
 
     /// Starts a request for one lock on all of `keys`, each on its own shard: all or none. The keys of a shard are one part, and
-    /// its nodes grant them together.
+    /// its nodes grant them together. A shard that is a Redis Cluster has one part for each hash slot.
     ///
     /// ```no_run
     /// # use core::time::Duration;

@@ -57,7 +57,7 @@ pub(crate) enum FromKeeper {
     LeftRunning(LeftRunning),
     /// The command can't be started, because of this system error. Always the last message.
     NotStarted(i32),
-    /// The starter of the command waits for [`ToKeeper::Go`]. If it has missed a Ctrl-Z, that answer comes only after `fg`.
+    /// The starter of the command waits for [`ToKeeper::Go`]. If Ctrl-Z has stopped `quorlock`, that answer comes only after `fg`.
     Ready,
     /// This process belongs to another user and can't be killed.
     Unkillable(i32),

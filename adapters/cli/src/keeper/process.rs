@@ -42,7 +42,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// Runs the keeper. `terminal_job` is the process group for the command.
 ///
 /// # Errors
-/// A system call has failed. The command was not started.
+/// A system call has failed. If the command is already running, `quorlock` kills it.
 pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     // a signal to the command or to the whole service must not end the keeper
     let mut signals = Signals::start()?;
@@ -132,7 +132,7 @@ struct Supervision {
     signals: Signals,
     /// When this process itself last received each signal.
     got: BTreeMap<i32, Moment>,
-    /// The processes that have got the last `SIGTERM` for `quorlock`.
+    /// The processes that have already got a `SIGTERM` from outside, directly or through the keeper.
     terminated: Vec<Pid>,
     /// The job has got `SIGTERM`, and `quorlock` has not reported that yet.
     expects_term: bool,
