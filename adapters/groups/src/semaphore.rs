@@ -178,15 +178,12 @@ impl Semaphore {
             return Ok(guard);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait_unless = |permit: &Request, gives_up| {
+        let wait = |permit: &Request, is_waiting| {
             let client = permit.client();
-            Box::pin(wait_for(permit.clone(), left, gives_up).map(|decided| (decided, client)))
+            Box::pin(wait_for(permit.clone(), left, is_waiting).map(|decided| (decided, client)))
         };
-        let wait = |permit: &&Request| wait_unless(permit, AcquireError::is_final);
-        // `TooManyLocks` ends the wait of a new caller. A caller that already waits asks for its further permits again.
-        let wait_too = |permit: &&Request| wait_unless(permit, |it| it.is_final() && !is_full(it));
         let mut others = permits.iter();
-        let mut waiting = select_all(others.by_ref().take(1).map(wait));
+        let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, false)));
         let waits_for = AtomicUsize::new(1);
         let mut search = pin!(async {
             place.at_front().await;
@@ -207,13 +204,16 @@ impl Semaphore {
                     gone.extend(matches!(decided, Err(AcquireError::Closed)).then_some(client));
                     if decided.is_err() && !left().is_zero() {
                         // a permit may be refused permanently, and others may be on other nodes
-                        still.extend(others.find(|it| !gone.contains(&it.client())).map(wait));
+                        let next = others.find(|it| !gone.contains(&it.client()));
+                        let is_waiting = !still.is_empty();
+                        still.extend(next.map(|it| wait(it, is_waiting)));
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),
                         // the nodes may have had no time to answer for the last permit
                         Err(error) if still.is_empty() => {
-                            let has_no_reason = matches!(error, AcquireError::Deadline { .. });
+                            let has_no_reason =
+                                matches!(error, AcquireError::Deadline { .. }) || is_full(&error);
                             let reason = contended.or(outage.filter(|_| has_no_reason));
                             return Err(reason.unwrap_or(error));
                         }
@@ -228,7 +228,7 @@ impl Semaphore {
                     let mut all = still.into_inner();
                     if !left().is_zero() {
                         let more = all.len().min(MOST.saturating_sub(all.len()));
-                        all.extend(others.by_ref().take(more).map(wait_too));
+                        all.extend(others.by_ref().take(more).map(|it| wait(it, true)));
                     }
                     waiting = select_all(all);
                     span *= 2;
@@ -239,15 +239,17 @@ impl Semaphore {
     }
 }
 
-/// Waits for one permit. Tries again after each error for which `gives_up` is false.
+/// Waits for one permit. Tries again after a temporary error. A full client refuses a new caller, but a caller that `is_waiting`
+/// for other permits asks again.
 async fn wait_for(
     permit: Request,
     left: impl Fn() -> Duration,
-    gives_up: fn(&AcquireError) -> bool,
+    is_waiting: bool,
 ) -> Result<Guard, AcquireError> {
+    let may_pass = |error: &AcquireError| !error.is_final() || is_waiting && is_full(error);
     loop {
         match acquire_in_time(permit.clone(), left()).await {
-            Err(error) if !gives_up(&error) && !left().is_zero() => {
+            Err(error) if may_pass(&error) && !left().is_zero() => {
                 _ = sleep_on(&permit, PAUSE.min(left())).await;
             }
             decided => return decided,

@@ -697,20 +697,22 @@ fn a_closed_client_is_not_asked_for_its_other_permits() {
     });
 }
 
-/// The waiter begins with a random permit.
+/// The waiter begins with a random permit. The client refuses the empty name permanently.
 #[test]
 fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
     assert!(always(|seed| {
         let world = Hosts::new(1, seed);
         let [rival] = connected(&world);
-        let mut limits = Limits::default();
-        limits.locks = 4;
+        let limits = Limits {
+            locks: 4,
+            ..Limits::default()
+        };
         let client = world.builder().limits(limits).build().unwrap();
         let take = |client: &Client, key| world.run(client.lock(key).acquire()).unwrap();
         let own = ["x", "y", "z"].map(|key| take(&client, key));
         let [freed, _held @ ..] = ["a", "b", "c"].map(|key| take(&rival, key));
         let ask = || {
-            let permits = Semaphore::over(["a", "b", "c"].map(|key| client.lock(key)));
+            let permits = Semaphore::over(["a", "b", "c", ""].map(|key| client.lock(key)));
             world.spawn(async move { permits.acquire_within(INTERVAL).await })
         };
         let waiter = ask();
