@@ -288,12 +288,15 @@ impl Supervision {
         }
     }
 
-    /// Sends `SIGTERM` to all processes but the `spared` ones now, and `SIGKILL` to all after `patience`.
+    /// Sends `SIGTERM` to all processes but the `spared` ones now, and `SIGKILL` to all after `patience`. With zero, there is only
+    /// `SIGKILL`.
     fn end(&mut self, patience: Duration, spared: &[Pid]) {
         if self.ending.is_none() {
             self.ending = Some(Ending::Killed);
             self.deadline.kill = self.deadline.kill.min(Moment::now().after(patience));
-            self.terminate(spared);
+            if !patience.is_zero() {
+                self.terminate(spared);
+            }
         }
     }
 
