@@ -6,13 +6,15 @@ use core::pin::pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
+use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Instant;
 
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{Lost, LostCause};
+use rustix::fs::{FileType, fstat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, test_kill_process_group};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr, tcsetpgrp};
@@ -204,11 +206,17 @@ struct SavedTerminal {
 }
 
 impl SavedTerminal {
-    /// `None` in the background and in a pipeline. There, the modes may belong to another program, such as a pager.
+    /// `None` if stdin is no terminal, in the background, and in a pipeline. Then the modes may belong to another program, such as
+    /// a pager.
     fn read() -> Option<Self> {
         let job = tcgetpgrp(io::stdin()).ok()?;
         let modes = tcgetattr(io::stdin()).ok()?;
-        let is_ours = own_group_and_session()[0] == Some(job) && io::stdout().is_terminal();
+        let has_pipe = [io::stdout().as_fd(), io::stderr().as_fd()]
+            .into_iter()
+            .flat_map(fstat)
+            .map(|it| FileType::from_raw_mode(it.st_mode))
+            .any(|kind| matches!(kind, FileType::Fifo | FileType::Socket));
+        let is_ours = own_group_and_session()[0] == Some(job) && !has_pipe;
         is_ours.then_some(Self { modes, job })
     }
 

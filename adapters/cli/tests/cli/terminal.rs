@@ -164,7 +164,7 @@ fn the_terminal_is_restored_unless_the_command_ends_by_itself() {
         let script = format!("stty -echo; touch ready; {rest}");
         let at_once = ["--ttl", "2s", "--kill-after", "0"];
         shell.prepare(&fleet[0], &at_once, &["sh", options, &script]);
-        shell.press("sh -c 'sh start; read line; stty -a > part; mv part modes'\n");
+        shell.press("sh -c 'sh start > output; read line; stty -a > part; mv part modes'\n");
         shell.marks().wait_for("ready");
         if rest.starts_with("sleep") {
             Connection::to(&fleet[0]).call(&["DEL", "key"]);
