@@ -29,7 +29,7 @@ pub struct Decoder {
     scanner: Scanner,
 }
 
-/// The most bytes that [`Decoder::needed`] returns while less has been received.
+/// [`Decoder::needed`] may always ask for this many bytes, even if fewer have arrived.
 const SMALL_RESERVE: usize = 16 << 10;
 
 impl Decoder {
@@ -105,8 +105,8 @@ impl Decoder {
     }
 
     /// How much room to make before the next read, if the last call returned `None`. This is what is missing of the current
-    /// string, or 1 if that is unknown. It never exceeds what was received already, or 16 KiB. So a peer that announces a
-    /// gigabyte and sends ten bytes does not get a gigabyte.
+    /// string, or 1 if that is unknown. It is at most 16 KiB or the length of the last input, whichever is larger.
+    /// So a peer that announces a gigabyte and sends ten bytes does not get a gigabyte.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.scanner

@@ -25,7 +25,7 @@ impl DecodeError {
     }
 
     /// The position, in bytes from the start of the frame. It is the first wrong byte, or the type byte if the value as a
-    /// whole is wrong: for example, it exceeds a limit, or it is a malformed double, big number or verbatim string. It does
+    /// whole is wrong: for example, it exceeds a limit, or it is a malformed double or big number. It does
     /// not depend on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
     ///
     /// If a command has a wrong argument or quote, it is 0. For a line of words, it is not a position in the line: the decoder
@@ -70,10 +70,10 @@ pub enum DecodeErrorKind {
     /// A frame is longer than [`DecodeLimits::frame`](crate::DecodeLimits::frame).
     #[error("frame longer than the limit `frame`")]
     FrameLimit,
-    /// An integer has a wrong character or a leading zero, or does not fit an `i64`.
+    /// An integer has a wrong character or a leading zero, is `-0`, or does not fit an `i64`.
     #[error("malformed integer")]
     Integer,
-    /// A length has a sign, a wrong character or a leading zero, or does not fit an `i64`.
+    /// A length has a sign (except in `$-1` and `*-1`), a wrong character or a leading zero, or does not fit an `i64`.
     #[error("malformed length")]
     Length,
     /// A line is longer than [`DecodeLimits::line`](crate::DecodeLimits::line).

@@ -14,7 +14,7 @@ use crate::value::Value;
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values and [attributes](Self::attributes) are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. OK, nulls, empty arrays and most small integers need no memory besides. Another
+/// A frame is 16 bytes long and cheap to move. OK, `_`, `$-1`, empty arrays and most small integers need no allocation. Another
 /// short reply has its own allocation, so that a frame that is kept does not keep the whole read buffer alive. A long reply
 /// shares the received bytes.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ pub struct DecodeLimits {
     pub elements: usize,
     /// The length of a bulk string, bulk error or verbatim string. At most `u32::MAX`.
     pub bulk: usize,
-    /// The length of a line, without its type byte and CR LF.
+    /// The length of a line, without its type byte and CR LF. This does not limit integers, lengths or booleans.
     pub line: usize,
     /// The length of a frame, including its attributes.
     pub frame: usize,

@@ -85,7 +85,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Formats the reply as a struct with this name.
+    /// Formats the reply as a tuple with this name.
     pub(crate) fn show(&self, name: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut tuple = f.debug_tuple(name);
         if let Some(attributes) = self.attributes() {

@@ -14,7 +14,8 @@ use crate::tape::{Tag, TapeEntry};
 /// Match on the value if its type matters. If you know what to expect, use the methods: each accepts a type of RESP3, and the form
 /// that this type has in RESP2. `Debug` shows arrays and maps up to eight levels deep.
 ///
-/// Two values are equal if their contents and attributes are. Doubles are compared by their bits, so `nan` equals `nan`.
+/// Two values are equal if their contents are, including the attributes of their elements.
+/// Doubles are compared by their bits, so `nan` equals `nan`.
 ///
 /// ```
 /// use quorlock_resp::{Decoder, DecodeLimits, Value};

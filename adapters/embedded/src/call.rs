@@ -12,7 +12,7 @@ use crate::time::ServerTime;
 pub(crate) struct Call<'n> {
     /// `ASKING` came before this command.
     pub(crate) asking: bool,
-    /// Runs a command for a script. The table of commands knows the scripts, so they can't import it.
+    /// Runs a command for a script. This pointer avoids a cycle between the modules `command` and `script`.
     pub(crate) execute: fn(&mut Call<'_>, &[Bytes]) -> CommandResult,
     /// A script has sent this command.
     pub(crate) in_script: bool,

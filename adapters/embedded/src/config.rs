@@ -17,7 +17,7 @@ pub struct ServerConfig {
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
     /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node read with `get`
-    /// instead of `mget`, and do not call `time`.
+    /// instead of `mget`, write with `set` instead of `setrange`, and call neither `time` nor `pubsub`.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,

@@ -183,7 +183,8 @@ impl Node {
 
     /// A connection whose `WAIT` has ended, because enough replicas have the change or its time is over.
     /// [`handle_input`](Self::handle_input) then answers it, even without new input. Call this after
-    /// [`handle_replica_ack`](Self::handle_replica_ack) and at [`poll_timeout`](Self::poll_timeout), until it returns `None`.
+    /// [`handle_replica_ack`](Self::handle_replica_ack) and at [`poll_timeout`](Self::poll_timeout).
+    /// It returns the same connection until `handle_input` has answered it. Repeat both calls until it returns `None`.
     #[must_use]
     pub fn poll_ready(&self, now: ServerTime) -> Option<ConnectionId> {
         let mut waits = self.waits();

@@ -28,9 +28,10 @@
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
 //!   before.
-//! * `WAIT` never waits for more replicas than the node has. It waits at all only after
+//! * `WAIT` answers at once if it asks for more replicas than the node has. It can block only after
 //!   [`let_replicas_lag`](Node::let_replicas_lag).
 //! * A node of a cluster learns the owners of the slots from its caller, by [`set_cluster`](Node::set_cluster).
+//!   `PUBLISH` does not reach the other nodes.
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
 //! * A script may get `OOM` after its first write. So on a full node, a failed acquire may leave some of its keys.
 //! * There is no `WAITAOF`, so a client can't use [`Replication::fsync`](quorlock_core::Replication::fsync).

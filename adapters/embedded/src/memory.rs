@@ -105,7 +105,7 @@ pub struct MemoryConnection {
 /// Why a command has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The node has closed the connection: another client has killed it, or this one has sent `QUIT` or broken the protocol.
+    /// The node has closed the connection: after `QUIT`, `CLIENT KILL`, a protocol error, or too many unread messages.
     #[error("the node has closed the connection")]
     Closed,
     /// The reply exceeds a limit of the decoder.

@@ -133,7 +133,7 @@ impl Node {
         self.sessions.remove(&connection);
     }
 
-    /// The next connection that the node has closed: after `QUIT`, a protocol error, or `CLIENT KILL` by another client. The
+    /// The next connection that the node has closed: after `QUIT`, `CLIENT KILL`, a protocol error, or too many unread messages. The
     /// caller writes the remaining output, and then closes the socket. It need not call `disconnect`.
     pub fn poll_closed(&mut self) -> Option<ConnectionId> {
         self.closed.pop_front()

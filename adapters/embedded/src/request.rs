@@ -1,7 +1,7 @@
 //! Parses requests, which are arrays of bulk strings, and the numbers in them.
 //!
 //! The parsers of `quorlock-resp` do not fit: Redis has its own error texts for requests, and lower limits for clients
-//! without a password. Each argument leaves the input as soon as it is complete, so no byte is examined twice.
+//! without a password. Each argument leaves the input as soon as it is complete, so parsing takes linear time.
 
 use bytes::{Buf, Bytes, BytesMut};
 

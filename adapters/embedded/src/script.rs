@@ -131,7 +131,7 @@ struct Run<'r, 'n> {
     arguments: &'r [Bytes],
 }
 
-/// Why a lock is not granted: the code and the value of the reply.
+/// The code and the value of a reply. The code 1 means success; all others are refusals.
 type RefusalCode = (i64, i64);
 
 impl<'r, 'n> Run<'r, 'n> {

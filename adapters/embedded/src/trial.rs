@@ -37,7 +37,7 @@ pub enum Mistake {
          sleeps"
     )]
     LateRelease(Duration),
-    /// The loop has ended with an error.
+    /// The loop has ended with an error, or a node could not start.
     #[error("the loop has failed: {0}")]
     Failed(#[from] io::Error),
     /// The loop has ended without acquiring the lock.
@@ -170,8 +170,8 @@ fn with_thaw<T>(
     })
 }
 
-/// Waits until the second node has the lock. The loop may have got it from the other two first, and then it needs both of them
-/// to renew it. Returns false if that takes longer than the lease.
+/// Waits until the second node has the lock. Before that, freezing the third node would leave a correct loop without a quorum.
+/// Returns false if the wait takes longer than the lease.
 fn await_second_node(servers: &[Server]) -> bool {
     let (key, began) = (Bytes::from(KEY), Instant::now());
     let lacks_lock = |server: &Server| server.look(&key).is_none_or(|it| it.value.is_none());
@@ -248,7 +248,7 @@ fn watch(
     let since = Instant::now();
     trouble(servers);
     let mut ran_at = since;
-    // after the end of the loop, its key may have no expiry, or a task may go on renewing it
+    // stop soon after the loop has ended: its key may have no expiry, or a task may go on renewing it
     while owner().is_some_and(|owner| owner == found) && ran_at.elapsed() < LEASE + SLACK {
         thread::sleep(PAUSE);
         if !done.load(Ordering::Relaxed) {

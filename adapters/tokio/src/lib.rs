@@ -39,7 +39,7 @@ impl TokioRuntime {
     pub fn on_own_thread() -> io::Result<Self> {
         let (sender, ended) = oneshot::channel();
         let (start, started) = mpsc::channel::<runtime::Runtime>();
-        // the thread comes first: if it failed later, dropping the runtime in the caller's task would panic
+        // Start the thread first. Otherwise a failed start would drop the runtime in the caller's task, which panics.
         let thread = thread::Builder::new().name("quorlock".to_owned());
         thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
         // By default, a busy runtime polls its sockets only after 61 tasks, and says until then that they are empty.
@@ -163,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // Callers write too. One that has used up its budget must still send its release, because the process may end next.
+        // User tasks call this too. A task must send its release even without tokio budget, because the process may end next.
         let write = poll_fn(|cx| Pin::new(&mut self.0).poll_write(cx, bytes));
         pin!(unconstrained(write)).poll(cx)
     }

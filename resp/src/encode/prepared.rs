@@ -71,7 +71,7 @@ fn command(head: &[u8], out: &mut BytesMut, rest: &[Argument<'_>]) {
     }
 }
 
-/// Appends a command that is too long for [`short`](super::short).
+/// Appends a command that [`short`](super::short) has refused.
 #[inline(never)]
 fn long(head: &[u8], out: &mut BytesMut, rest: &[Argument<'_>]) {
     out.reserve(head.len() + rest.iter().map(Argument::size).sum::<usize>());

@@ -56,7 +56,7 @@ pub fn boolean(out: &mut BytesMut, truth: bool, protocol: Protocol) {
     }
 }
 
-/// Appends a double in the shortest form that gives the same number again. In RESP2, it is a bulk string.
+/// Appends a double with the fewest significant digits that give the same number again. In RESP2, it is a bulk string.
 pub fn double(out: &mut BytesMut, number: f64, protocol: Protocol) {
     let mut text = DoubleText::default();
     // this always fits: the longest form has 17 digits, a sign, a point and an exponent

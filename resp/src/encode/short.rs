@@ -1,7 +1,7 @@
 //! Writes a command of a few arguments to a buffer with enough room.
 //!
 //! The parts of a command are a few bytes long. Checking the room for each part, or computing the total length before, would
-//! cost more than writing them. So this takes a fixed amount of room, and returns what is left.
+//! cost more than writing them. So this appends a fixed amount of room, and then cuts off the unused part.
 
 use bytes::BytesMut;
 
@@ -36,14 +36,14 @@ const SEPARATORS: [u64; 100] = {
     words
 };
 
-/// A command without its last CR LF. Each method returns `None` if there is no room.
+/// A command without its last CR LF. A method returns `None` if there is no room, or if a count or an argument's length exceeds 99.
 pub(super) struct ShortWriter<'a> {
     room: &'a mut [u8; ROOM],
     len: usize,
 }
 
-/// Appends the command that `write` writes. Returns `None` and appends nothing if it is longer than [`ROOM`], or if the
-/// buffer has less room than that.
+/// Appends the command that `write` writes. Returns `None` and appends nothing if it does not fit [`ROOM`], if the
+/// buffer has less room than that, or if a method of [`ShortWriter`] fails.
 #[inline]
 pub(super) fn append(
     out: &mut BytesMut,
@@ -139,8 +139,7 @@ impl ShortWriter<'_> {
     }
 }
 
-/// Copies a text. Up to 32 bytes are copied as two halves of fixed length, which may overlap, because a call would cost
-/// more.
+/// Copies a text. For 2, 3 and 8 to 32 bytes, it copies two halves of fixed length, which may overlap. A call would cost more.
 #[inline]
 fn copy(place: &mut [u8], text: &[u8]) {
     match text.len() {

@@ -113,7 +113,7 @@ fn unsigned(line: &[u8]) -> &[u8] {
     }
 }
 
-/// Skips at least one digit, but only one if it is a zero. Returns the rest.
+/// Like [`digits`], but refuses a leading zero, as in `01`.
 fn whole_part(text: &[u8]) -> Option<&[u8]> {
     match text {
         [b'0', b'0'..=b'9', ..] => None,

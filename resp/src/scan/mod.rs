@@ -1,8 +1,7 @@
 //! The scanner: reads the bytes from left to right, and writes the tape.
 //!
-//! It remembers its position between calls. It first tries whether a whole value is there in a usual form, which is short.
-//! If not, it examines the value once more, to find the place where it must wait. It does not examine the text of bulk
-//! strings.
+//! It remembers its position between calls. The fast path reads short, complete values. If it refuses a value, a slower
+//! reader starts that value again, and can stop at any byte. Neither examines the text of bulk strings.
 
 mod line;
 mod nest;
@@ -205,7 +204,7 @@ impl Scanner {
         self.settle(step)
     }
 
-    /// Sets the state for a call that ends now. A reader that can't finish changes it.
+    /// Assumes that the input ends between two values. A reader that stops inside a value overwrites this state.
     fn expect_more(&mut self, input: &[u8]) {
         self.pending = Pending::Value;
         self.fresh = false;

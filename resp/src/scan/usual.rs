@@ -1,7 +1,7 @@
 //! The fast path: reads values in their usual forms, one after the other.
 //!
-//! This accepts only complete and valid values. The slower readers handle everything else, including all errors. So a
-//! mistake here can make reading slower, but not wrong; tests compare both paths.
+//! This accepts only complete and valid values. The slower readers handle everything else, including all errors. So this
+//! module may refuse any value, which only costs time. Tests compare both paths.
 #![expect(
     clippy::inline_always,
     reason = "a function call takes half as long as reading a short value, and `run` is too long for automatic inlining"
@@ -20,7 +20,7 @@ const CR_LF: u64 = u64::from_le_bytes(*b"\r\n\0\0\0\0\0\0");
 const TRUE: u32 = u32::from_le_bytes(*b"#t\r\n");
 const FALSE: u32 = u32::from_le_bytes(*b"#f\r\n");
 
-/// A value without children, and its length from the type byte to the CR LF.
+/// A value without children, and its length, including the type byte and CR LF.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usual {
     pub(crate) entry: TapeEntry,
@@ -156,7 +156,7 @@ pub(super) fn tiny(head: u64) -> Option<Usual> {
     })
 }
 
-/// Reads a header with one to three digits. Returns the number, and the length up to the CR LF. It uses branches, which are
+/// Reads a header with one to three digits. Returns the number, and the length including CR LF. It uses branches, which are
 /// predicted well. With arithmetic, the next load would wait for the result.
 #[inline(always)]
 pub(super) fn header(head: u64) -> Option<(u32, usize)> {
@@ -281,14 +281,14 @@ pub(super) fn integer(head: u64, input: &[u8], at: usize) -> Option<Usual> {
     })
 }
 
-/// An integer with a sign, or with more digits than one word has.
+/// An integer that is negative, or has more than five digits.
 #[inline(always)]
 fn longer_integer(input: &[u8], at: usize) -> Option<Usual> {
     let negative = input.get(at + 1) == Some(&b'-');
     let start = at + 1 + usize::from(negative);
     let first = word::load_at(input, start);
     let mut count = word::digits(first);
-    // a zero alone was found before
+    // `integer` has already handled `:0`
     if count == 0 || first & 0xff == u64::from(b'0') {
         return None;
     }
@@ -338,7 +338,7 @@ fn power_of_ten(exponent: u32) -> u64 {
 #[inline(always)]
 #[expect(
     clippy::cast_precision_loss,
-    reason = "the numbers have at most six digits"
+    reason = "the numbers have at most five digits"
 )]
 pub(super) fn double(head: u64) -> Option<Usual> {
     let text = head >> 8;

@@ -79,8 +79,7 @@ pub(super) fn get(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
 
 /// `SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`.
 ///
-/// If the expiry is in the past, this still answers `OK`, and the next command removes the key. That is why a lock must not
-/// use `PXAT`.
+/// If the expiry is in the past, this still answers `OK`, but the key has already expired. So a lock must not use `PXAT`.
 pub(super) fn set(
     call: &mut Call<'_>,
     name: &Bytes,
