@@ -180,7 +180,8 @@ impl Job {
     }
 
     /// Raises the time limit of [`acquire_within`](Self::acquire_within) to `span` once this host has seen that another host runs
-    /// the job. The limit stays raised even if the nodes fail afterwards. This also works with a `patience` of zero.
+    /// the job. The limit stays raised even if the nodes fail afterwards. This also works with a `patience` of zero. With
+    /// [`Replication`], the other host must still hold the lock at the end of `patience`.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -248,7 +249,8 @@ impl Job {
         let step = self.step();
         let mut tried = self.try_first(patience).await;
         let mut doubt = self.first_doubt(&tried, began);
-        let mut has_seen_holder = false;
+        let replication = self.request.handle.state.lock().core.config().replication;
+        let (mut limit, mut has_seen_holder) = (patience, false);
         loop {
             let mut refused = match tried {
                 Ok(guard) => {
@@ -267,12 +269,15 @@ impl Job {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let waited = self.now().duration_since(began);
-            has_seen_holder |= matches!(refused, AcquireError::Contended { .. });
-            let limit = if has_seen_holder {
-                patience.max(self.while_running)
-            } else {
-                patience
+            let is_contended = matches!(refused, AcquireError::Contended { .. });
+            let is_running = match replication {
+                // A key may belong to a round that waits for a missing replica. Only a longer request tells that from a holder.
+                Some(_) => is_contended && waited >= patience,
+                None => is_contended || has_seen_holder,
             };
+            if is_running {
+                limit = patience.max(self.while_running);
+            }
             let left = limit.saturating_sub(waited);
             if left.is_zero() || refused.is_final() {
                 // without marks, a doubt that has not expired only means that the other host is still running the job

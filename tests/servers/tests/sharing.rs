@@ -593,6 +593,18 @@ fn a_host_without_patience_can_wait_while_the_job_runs() {
     assert!(refused.refusal().unwrap().waited >= span, "{refused}");
 }
 
+/// While a round waits for the missing replica, its key is on the node.
+#[test]
+fn a_host_does_not_take_its_own_round_for_a_running_job() {
+    let fleet = Fleet::start(1);
+    let builder = deployed(quorlock_tokio::builder()).replicas(Replication::new(1));
+    let client = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    let span = Duration::from_secs(20);
+    let job = client.job("job").every(span * 2).wait_while_running(span);
+    let refused = block_on(job.acquire_within(span / 4)).unwrap_err();
+    assert!(refused.refusal().unwrap().waited < span, "{refused}");
+}
+
 #[test]
 fn a_single_try_waits_for_missing_replicas_only_once() {
     let fleet = Fleet::start(1);
