@@ -945,13 +945,16 @@ impl Acquisition {
 /// Whether a lost round stays open, because it needs nodes whose clocks seem wrong. Nodes that are still connecting may show that
 /// these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
+    if round.awaited.is_empty() {
+        return false;
+    }
     let others = cx.nodes.granting.union(round.awaited);
     let (group, suspects) = (round.group, cx.nodes.suspects());
     let lacks_voters = !group.suffices_with(others) && group.suffices_with(others.union(suspects));
     // the nodes that have refused may be the ones with wrong clocks, where keys outlive their leases
     let may_be_outvoted =
         group.suffices_with(suspects.union(round.awaited).difference(round.refused));
-    !round.awaited.is_empty() && (lacks_voters || may_be_outvoted)
+    lacks_voters || may_be_outvoted
 }
 
 /// In a cluster, the node that votes can change during a round.
