@@ -462,7 +462,7 @@ impl Acquisition {
         }
         match answer {
             Ok(true) => self.on_vote(cx, (node, attempt), Ok(AcquireReply::Granted)),
-            // the round is over, and this answer does not say who has the lock
+            // the round is over, and the node has given no reason for its refusal
             Ok(false) => Next::Stay,
             Err(error) => self.on_vote(cx, (node, attempt), Err(error)),
         }

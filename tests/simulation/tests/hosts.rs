@@ -1845,7 +1845,7 @@ fn a_frequent_job_is_marked_although_a_node_dies_right_after_its_mark() {
 
 /// Each run of `quorlock run -n` is such a client. It knows only the clocks of the nodes that are connected so far.
 #[test]
-fn the_first_try_of_a_new_client_succeeds_with_any_two_bad_nodes_of_five() {
+fn the_first_try_of_a_new_client_succeeds_with_two_bad_nodes_of_five() {
     const HOUR: Duration = Duration::from_hours(1);
     let kinds = [
         "ahead",
