@@ -39,6 +39,7 @@ use super::counters::Counters;
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::lease::Lease;
+use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Contest, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
@@ -863,12 +864,17 @@ impl Acquisition {
         let keys = self.request.keys.clone();
         let mut release = PendingRelease::new(keys, round.owner, asked, round.group.needed, ends);
         release.held = round.granted;
-        release.queue = self.places.map(|it| FairQueue {
-            waiter: None,
-            ..it.queue
+        release.queue = self.places.map(|it| {
+            Box::new(FairQueue {
+                waiter: None,
+                ..it.queue
+            })
         });
         // give the key back to the former owner, so that another client can still adopt it
-        release.next_owner = self.adoption().map(|it| (it.from, it.ends));
+        let detached = self
+            .adoption()
+            .map(|it| NextOwner::detached(it.from, it.ends));
+        release.next_owner = detached.map(Box::new);
         Some(release)
     }
 

@@ -40,7 +40,8 @@ impl Adoption {
         // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
         // gives that key back, if the release pauses or follows a redirect.
         let is_overtaken = |release: &PendingRelease| {
-            let gives_back = release.next_owner.is_some_and(|it| it.0 == self.from);
+            let next_owner = release.next_owner.as_ref();
+            let gives_back = next_owner.is_some_and(|it| it.owner == self.from);
             let nodes = release.unconfirmed().intersection(round.refused);
             let is_open = cx.topology.is_cluster() || !nodes.is_empty();
             gives_back && is_open && release.owner != round.owner

@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::backlog::{Backlog, Renewals};
 use super::contention::MAX_RIVALS;
+use super::next_owner::HandoverResult;
 use super::release::PendingRelease;
 use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::Redirects;
@@ -376,23 +377,12 @@ impl Context {
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
-        if acquired == AcquireReply::Granted {
-            release.on_given(node);
-        } else if acquired == AcquireReply::NotArmed {
-            release.on_mark_refused(&mut self.nodes, node);
+        match release.on_handover(self.now, &mut self.nodes, node, (released, acquired)) {
+            HandoverResult::Executed => return self.on_release_answer(node, id, Ok(released)),
+            HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
+            HandoverResult::Unreplicated => {}
         }
-        if let AcquireReply::TooFewReplicas { .. } = acquired
-            && let Some((Owner::DONE, _)) = release.next_owner
-        {
-            release.on_unreplicated_mark(self.now, node, released);
-            self.settle_release(id);
-        } else if release.keeps_key_after(released, acquired) {
-            release.only_delete_on(node);
-            self.send_release(id, self.nodes.connected, false);
-            self.settle_release(id);
-        } else {
-            self.on_release_answer(node, id, Ok(released));
-        }
+        self.settle_release(id);
     }
 
     /// Sends the release on its own to a node that has refused a handover.

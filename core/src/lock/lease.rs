@@ -7,6 +7,7 @@ use core::time::Duration;
 
 use super::context::{Context, Validity};
 use super::fairness::Places;
+use super::next_owner::NextOwner;
 use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, Round, RoundAnswer};
 use crate::cluster::redirect::Redirects;
@@ -386,15 +387,17 @@ impl Lease {
             had_lost: !self.is_held,
             report_by,
         });
-        release.queue = self.upkeep.places.map(|places| places.queue);
+        release.queue = self.upkeep.places.map(|places| Box::new(places.queue));
         if let Some(until) = done_until {
             // nodes that have not granted the lock need the mark as well, because others may lose it
             let group = cx.group(&self.keys, self.may_hold);
             let left_out = cx.left_out_of_mark(group, self.may_hold);
-            release.mark_done(cx.now, (group.voters, left_out), until, self.valid_until);
-            if cx.config.replication.is_some() {
-                release.unreplicated = group.voters;
-            }
+            let replicated_on = cx
+                .config
+                .replication
+                .map_or(NodeSet::EMPTY, |_| group.voters);
+            let mark = NextOwner::mark(cx.now, until, replicated_on);
+            release.mark_done(cx.now, (group.voters, left_out), mark, self.valid_until);
         } else if let Some(mut places) = self.upkeep.places {
             // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);

@@ -18,6 +18,7 @@ mod failure;
 pub(crate) mod fairness;
 mod history;
 pub(crate) mod lease;
+mod next_owner;
 pub(crate) mod release;
 pub(crate) mod round;
 mod split_vote;

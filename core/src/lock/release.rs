@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use super::fairness::{FairQueue, Places};
+use super::next_owner::{HandoverResult, NextOwner};
 use super::round::AcquireWindow;
 use crate::cluster::redirect::Redirects;
 use crate::config::Backoff;
@@ -16,9 +17,9 @@ use crate::keys::Keys;
 use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
-use crate::time::{Instant, Ttl};
+use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::wire::command::{Claim, Command, Instruction};
+use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -28,10 +29,6 @@ const PATIENCE: Duration = Duration::from_mins(1);
 
 /// How long the caller of `finish` waits for the nodes at most.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting hosts look for the
-/// mark only once a second, or twice in its span, and run the job again if they miss it.
-const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// The pause before a release is sent again to a node that answered with an error. It grows only if no caller waits.
 const RETRY: Backoff = Backoff {
@@ -45,7 +42,7 @@ pub(crate) struct PendingRelease {
     pub(crate) keys: Keys,
     pub(crate) owner: Owner,
     /// The fair queue of the lock, and the waiter to take out of it.
-    pub(crate) queue: Option<FairQueue>,
+    pub(crate) queue: Option<Box<FairQueue>>,
     /// The next waiter of this client, which this release adds to the fair queue. A repeated release does not add it, because the
     /// waiter may have given up since.
     pub(crate) successor: Option<Box<FairQueue>>,
@@ -82,17 +79,8 @@ pub(crate) struct PendingRelease {
     pauses: u8,
     /// The caller that waits for the verdict, if there is one.
     pub(crate) report_to: Option<ReportTo>,
-    /// If set, the release does not delete the key, but gives it to this owner until this time. The owner is [`Owner::DONE`]
-    /// after a finished job, or the detached owner after a failed adoption.
-    pub(crate) next_owner: Option<(Owner, Instant)>,
-    /// The next owner gets the key for at least this time; see [`LATE_MARK`]. A `u16` keeps each release small.
-    shortest_ttl_ms: u16,
-    /// Nodes that have given the key to the next owner.
-    given: NodeSet,
-    /// Nodes that can't give the key to the next owner, so they delete it.
-    only_delete: NodeSet,
-    /// Nodes whose replicas must confirm the mark of a job, and have not done so. Only a grant with enough replicas removes a node.
-    pub(crate) unreplicated: NodeSet,
+    /// If set, the release does not delete the key, but gives it to this owner.
+    pub(super) next_owner: Option<Box<NextOwner>>,
 }
 
 /// The caller that has requested a release.
@@ -138,33 +126,27 @@ impl PendingRelease {
             pauses: 0,
             report_to: None,
             next_owner: None,
-            shortest_ttl_ms: 0,
-            given: NodeSet::EMPTY,
-            only_delete: NodeSet::EMPTY,
-            unreplicated: NodeSet::EMPTY,
         }
     }
 
-    /// Lets the release mark a job as done on the `voters`, until this time. The lock is valid until `valid_until`. Nodes that are
-    /// `left_out` get nothing, and count as silent.
-    pub(crate) fn mark_done(
+    /// Lets the release leave this mark on the `voters`. The lock is valid until `valid_until`. Nodes that are `left_out` get
+    /// nothing, and count as silent.
+    pub(super) fn mark_done(
         &mut self,
         now: Instant,
         (voters, left_out): (NodeSet, NodeSet),
-        until: Instant,
+        mark: NextOwner,
         valid_until: Instant,
     ) {
         self.asked = voters;
         self.unsent = voters.difference(left_out);
-        self.next_owner = Some((Owner::DONE, until));
-        let shortest = LATE_MARK.min(until.duration_since(now) / 4 * 3);
-        self.shortest_ttl_ms = shortest.as_millis().try_into().unwrap_or(u16::MAX);
         if let Some(report_to) = &mut self.report_to {
             // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away,
             // but no longer: a later answer may show the mark of a second run, which looks like ours.
-            let latest = until.min(now + MARK_TIMEOUT);
+            let latest = mark.until.min(now + MARK_TIMEOUT);
             report_to.report_by = report_to.report_by.max(latest).min(valid_until);
         }
+        self.next_owner = Some(Box::new(mark));
     }
 
     /// Returns those of `nodes` that have not been sent the release yet, and notes that they get it now.
@@ -197,25 +179,9 @@ impl PendingRelease {
             ..Command::new((sender, 0), to, self.keys.clone(), instruction)
         };
         let mut delete_on = to;
-        if let Some((owner, deadline)) = self.next_owner
-            && let give_on = to.difference(self.only_delete)
-            && deadline > now
-            && !give_on.is_empty()
+        if let Some(next) = &self.next_owner
+            && let Some((instruction, give_on)) = next.handover(now, self.owner, to)
         {
-            let shortest = Duration::from_millis(self.shortest_ttl_ms.into());
-            let claim = Claim {
-                owner,
-                ttl: Ttl::nearest(deadline.duration_since(now).max(shortest)),
-                token: None,
-                catches_up: false,
-                deadline,
-                queue: None,
-            };
-            let instruction = Instruction::HandOver {
-                from: self.owner,
-                to: claim,
-                adopts: owner != Owner::DONE,
-            };
             // the acquire part of this handover belongs to no lock
             let mut handover = command(Id::NONE, give_on, instruction);
             handover.id.release = Some(id);
@@ -225,7 +191,7 @@ impl PendingRelease {
         if !delete_on.is_empty() {
             let release = Instruction::Release {
                 owner: self.owner,
-                queue: self.queue,
+                queue: self.queue.as_deref().copied(),
                 successor,
             };
             commands.push_back(command(id, delete_on, release));
@@ -240,18 +206,16 @@ impl PendingRelease {
         node: NodeId,
         mut reply: ReleaseReply,
     ) {
-        if self.next_owner.is_some() && self.repeated.contains(node) {
-            // our earlier attempt may already have given the key to the next owner
-            reply = ReleaseReply::Released;
+        if let Some(next) = &mut self.next_owner {
+            if self.repeated.contains(node) {
+                // our earlier attempt may already have given the key to the next owner
+                reply = ReleaseReply::Released;
+            }
+            if next.on_reply(now, node, reply) {
+                self.pause(node, now);
+            }
         }
         self.count(node, reply);
-        let is_done = self.leaves_mark(now) && !self.only_delete.contains(node);
-        if is_done && reply != ReleaseReply::HeldByOther {
-            self.given.insert(node);
-        } else if is_done && !self.given.contains(node) {
-            // a waiter has the key here, but can't get a quorum; try again when it has released the key
-            self.pause(node, now);
-        }
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
         // until its deadline. We know when the release was sent, but not when the node has executed it.
         if self.early.contains(node) && nodes.may_execute_late(node, self.window.from) {
@@ -259,45 +223,30 @@ impl PendingRelease {
         }
     }
 
-    /// The node has given the key to the next owner. If it already had a mark, it also answers that another owner has the key.
-    pub(crate) const fn on_given(&mut self, node: NodeId) {
-        self.unreplicated.remove(node);
-        self.given.insert(node);
-    }
-
-    /// Whether the release leaves the mark of a job, and the time of that mark is not over.
-    fn leaves_mark(&self, now: Instant) -> bool {
-        matches!(self.next_owner, Some((Owner::DONE, until)) if until > now)
-    }
-
-    /// The node has the mark of the job, but too few of its replicas do. It gets the mark again after a pause.
-    pub(crate) fn on_unreplicated_mark(&mut self, now: Instant, node: NodeId, reply: ReleaseReply) {
+    /// A node has answered a handover that included this release. Unless the result is `Executed`, the node gets the release again.
+    pub(super) fn on_handover(
+        &mut self,
+        now: Instant,
+        nodes: &mut Nodes,
+        node: NodeId,
+        replies: (ReleaseReply, AcquireReply),
+    ) -> HandoverResult {
+        let next = self.next_owner.as_mut();
+        let result = next.map_or(HandoverResult::Executed, |it| {
+            it.on_handover(nodes, node, replies)
+        });
+        match result {
+            HandoverResult::Executed => return result,
+            HandoverResult::KeyStays => _ = self.unsent.insert(node),
+            HandoverResult::Unreplicated => {
+                if replies.0 == ReleaseReply::Released {
+                    self.repeated.insert(node);
+                }
+                self.pause(node, now);
+            }
+        }
         self.pending.remove(node);
-        // the next attempt finds this mark, and reports it as the key of another owner
-        match reply {
-            ReleaseReply::Released => self.repeated.insert(node),
-            ReleaseReply::Missing => self.given.insert(node),
-            ReleaseReply::HeldByOther => false,
-        };
-        self.pause(node, now);
-    }
-
-    /// Whether a node still has our key after this reply to a handover. A node that refuses to give the key back to a detached
-    /// owner does not delete it either.
-    pub(crate) fn keeps_key_after(&self, released: ReleaseReply, acquired: AcquireReply) -> bool {
-        let gives_back = self.next_owner.is_some_and(|(it, _)| it != Owner::DONE);
-        let is_refused = matches!(
-            acquired,
-            AcquireReply::DeadlinePassed | AcquireReply::NotArmed
-        );
-        gives_back && is_refused && released == ReleaseReply::Released
-    }
-
-    /// The node gets the release again, and only has to delete the key.
-    pub(crate) const fn only_delete_on(&mut self, node: NodeId) {
-        self.pending.remove(node);
-        self.only_delete.insert(node);
-        self.unsent.insert(node);
+        result
     }
 
     /// The release has failed on a node. Returns true if the node must get it again at once, with the text of the script.
@@ -370,23 +319,15 @@ impl PendingRelease {
         if error.is_unknown() {
             self.repeated.insert(node);
         }
-        // a full server can still delete a key
-        let is_full = error.code() == "OOM";
-        if self.next_owner.is_some() && error.kind() == ErrorKind::Transient && !is_full {
-            return self.pause(node, now);
-        }
-        if error.kind() != ErrorKind::NoScript {
-            self.only_delete.insert(node);
-            self.on_mark_refused(nodes, node);
+        if let Some(next) = &mut self.next_owner {
+            match error.kind() {
+                ErrorKind::NoScript => {}
+                // a full server can still delete a key
+                ErrorKind::Transient if error.code() != "OOM" => return self.pause(node, now),
+                ErrorKind::Permanent | ErrorKind::Transient => next.on_refused(nodes, node),
+            }
         }
         self.unsent.insert(node);
-    }
-
-    /// If the release leaves the mark of a job, notes that this node will not get it.
-    pub(crate) fn on_mark_refused(&self, nodes: &mut Nodes, node: NodeId) {
-        if let Some((Owner::DONE, until)) = self.next_owner {
-            nodes.note_unconfirmed(node, until);
-        }
     }
 
     /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses.
@@ -442,7 +383,9 @@ impl PendingRelease {
         }
         for node in doubtful.difference(self.unconfirmed()) {
             nodes.note_unconfirmed(node, self.latest_end());
-            self.on_mark_refused(nodes, node);
+            if let Some(next) = &self.next_owner {
+                next.note_missing_mark(nodes, node);
+            }
         }
     }
 
@@ -468,21 +411,21 @@ impl PendingRelease {
             nodes.len(),
             (ends, window),
         );
-        release.queue = Some(places.queue);
+        release.queue = Some(Box::new(places.queue));
         Some(release)
     }
 
     /// Whether [`of_waiter`](Self::of_waiter) has made this release, so that it has no key to delete.
     fn is_of_waiter(&self) -> bool {
-        let waiter = self.queue.and_then(|queue| queue.waiter);
+        let waiter = self.queue.as_ref().and_then(|queue| queue.waiter);
         waiter.is_some_and(|waiter| waiter.name() == self.owner)
     }
 
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
-    pub(crate) const fn retarget(&mut self, nodes: NodeSet) {
+    pub(crate) fn retarget(&mut self, nodes: NodeSet) {
         self.asked = nodes;
         // other hosts run a job again if its mark is late
-        let is_mark = matches!(self.next_owner, Some((Owner::DONE, _)));
+        let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
         if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
             // the pause goes on: if nodes disagree, each new map moves the release again
             (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
@@ -496,11 +439,9 @@ impl PendingRelease {
         if !self.repeated.is_empty() {
             self.repeated = nodes;
         }
-        if !self.unreplicated.is_empty() {
-            self.unreplicated = nodes;
+        if let Some(next) = &mut self.next_owner {
+            next.retarget(nodes);
         }
-        self.given = NodeSet::EMPTY;
-        self.only_delete = NodeSet::EMPTY;
         self.reloaded = NodeSet::EMPTY;
     }
 
@@ -555,9 +496,11 @@ impl PendingRelease {
             .difference(self.repeated);
         let had_key = self.asked.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
-        let lacks_replicas = self.leaves_mark(now) && self.unreplicated.len() >= self.needed;
+        let next = self.next_owner.as_ref();
+        let unreplicated = next.map_or(NodeSet::EMPTY, |it| it.unreplicated(now));
+        let lacks_replicas = !unreplicated.is_empty() && unreplicated.len() >= self.needed;
         let doubtful = if lacks_replicas && !had_lost {
-            self.unreplicated
+            unreplicated
         } else {
             NodeSet::EMPTY
         };
@@ -722,11 +665,9 @@ mod tests {
             let mut release = release(1, false);
             release.held = known;
             release.repeated = known;
-            release.unreplicated = known;
             release.retarget(after);
             let expected = if known.is_empty() { known } else { after };
             assert_eq!((release.held, release.repeated), (expected, expected));
-            assert_eq!(release.unreplicated, expected);
             assert_eq!((release.asked, release.unsent), (after, after));
         }
     }

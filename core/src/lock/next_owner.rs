@@ -1,0 +1,192 @@
+//! Releases that do not delete the key, but give it to another owner: the mark of a finished job, or the detached owner after a
+//! failed adoption.
+
+use core::time::Duration;
+
+use crate::nodes::Nodes;
+use crate::nodes::id::{NodeId, NodeSet};
+use crate::owner::Owner;
+use crate::time::{Instant, Ttl};
+use crate::wire::command::{Claim, Instruction};
+use crate::wire::reply::{AcquireReply, ReleaseReply};
+
+/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting hosts look for the
+/// mark only once a second, or twice in its span, and run the job again if they miss it.
+const LATE_MARK: Duration = Duration::from_secs(2);
+
+/// The owner to which a release gives the key, and how far the nodes have got with that.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct NextOwner {
+    /// [`Owner::DONE`] for the mark of a job.
+    pub(super) owner: Owner,
+    /// When its key expires. After this time, the release only deletes our key.
+    pub(super) until: Instant,
+    /// The next owner gets the key for at least this time; see [`LATE_MARK`].
+    shortest: Duration,
+    /// Nodes that have given the key to the next owner.
+    given: NodeSet,
+    /// Nodes that can't give the key to the next owner, so they delete it.
+    only_delete: NodeSet,
+    /// Nodes whose replicas must confirm the mark of a job, and have not done so. Only a grant with enough replicas removes a node.
+    unreplicated: NodeSet,
+}
+
+/// What a node has done with a handover to the next owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HandoverResult {
+    /// The node has executed the release.
+    Executed,
+    /// The node has refused to give the key back to a detached owner, and has not deleted it either.
+    KeyStays,
+    /// The node has the mark of the job, but too few of its replicas do.
+    Unreplicated,
+}
+
+impl NextOwner {
+    /// The owner that has detached the lock. It gets its key back until this time.
+    pub(super) const fn detached(owner: Owner, until: Instant) -> Self {
+        Self {
+            owner,
+            until,
+            shortest: Duration::ZERO,
+            given: NodeSet::EMPTY,
+            only_delete: NodeSet::EMPTY,
+            unreplicated: NodeSet::EMPTY,
+        }
+    }
+
+    /// The mark of a job, until this time. The replicas of the nodes `replicated_on` must confirm it.
+    pub(super) fn mark(now: Instant, until: Instant, replicated_on: NodeSet) -> Self {
+        Self {
+            shortest: LATE_MARK.min(until.duration_since(now) / 4 * 3),
+            unreplicated: replicated_on,
+            ..Self::detached(Owner::DONE, until)
+        }
+    }
+
+    pub(super) fn is_mark(&self) -> bool {
+        self.owner == Owner::DONE
+    }
+
+    /// Whether this is a mark whose time is not over.
+    fn is_valid_mark(&self, now: Instant) -> bool {
+        self.is_mark() && self.until > now
+    }
+
+    /// The handover of the key of `from`, and those of `nodes` that get it. The other nodes only have to delete the key.
+    pub(super) fn handover(
+        &self,
+        now: Instant,
+        from: Owner,
+        nodes: NodeSet,
+    ) -> Option<(Instruction, NodeSet)> {
+        let nodes = nodes.difference(self.only_delete);
+        let to = Claim {
+            owner: self.owner,
+            ttl: Ttl::nearest(self.until.duration_since(now).max(self.shortest)),
+            token: None,
+            catches_up: false,
+            deadline: self.until,
+            queue: None,
+        };
+        let adopts = !self.is_mark();
+        (self.until > now && !nodes.is_empty())
+            .then_some((Instruction::HandOver { from, to, adopts }, nodes))
+    }
+
+    /// A node has answered the handover. If it already had a mark, it grants, and also answers that another owner has the key.
+    pub(super) fn on_handover(
+        &mut self,
+        nodes: &mut Nodes,
+        node: NodeId,
+        (released, acquired): (ReleaseReply, AcquireReply),
+    ) -> HandoverResult {
+        if acquired == AcquireReply::NotArmed {
+            self.note_missing_mark(nodes, node);
+        }
+        match acquired {
+            AcquireReply::Granted => {
+                self.unreplicated.remove(node);
+                self.given.insert(node);
+                HandoverResult::Executed
+            }
+            AcquireReply::TooFewReplicas { .. } if self.is_mark() => {
+                if released == ReleaseReply::Missing {
+                    // the next attempt finds this mark, and reports it as the key of another owner
+                    self.given.insert(node);
+                }
+                HandoverResult::Unreplicated
+            }
+            AcquireReply::DeadlinePassed | AcquireReply::NotArmed
+                if !self.is_mark() && released == ReleaseReply::Released =>
+            {
+                self.only_delete.insert(node);
+                HandoverResult::KeyStays
+            }
+            AcquireReply::DeadlinePassed
+            | AcquireReply::HeldByOther(_)
+            | AcquireReply::NotArmed
+            | AcquireReply::NotNext(_)
+            | AcquireReply::TokenTooHigh
+            | AcquireReply::TokenTooLow(_)
+            | AcquireReply::TooFewReplicas { .. } => HandoverResult::Executed,
+        }
+    }
+
+    /// A node has executed the release. Returns true if it must get the mark again, because a waiter has the key there. That waiter
+    /// can't get a quorum, so it will release the key.
+    pub(super) fn on_reply(&mut self, now: Instant, node: NodeId, reply: ReleaseReply) -> bool {
+        let needs_mark = self.is_valid_mark(now) && !self.only_delete.contains(node);
+        if needs_mark && reply != ReleaseReply::HeldByOther {
+            self.given.insert(node);
+        }
+        needs_mark && !self.given.contains(node)
+    }
+
+    /// A node refuses the handover, so it only has to delete our key.
+    pub(super) fn on_refused(&mut self, nodes: &mut Nodes, node: NodeId) {
+        self.only_delete.insert(node);
+        self.note_missing_mark(nodes, node);
+    }
+
+    /// If this is a mark, notes that a node will not get it.
+    pub(super) fn note_missing_mark(&self, nodes: &mut Nodes, node: NodeId) {
+        if self.is_mark() {
+            nodes.note_unconfirmed(node, self.until);
+        }
+    }
+
+    /// The nodes whose replicas still have to confirm the mark.
+    pub(super) fn unreplicated(&self, now: Instant) -> NodeSet {
+        if self.is_valid_mark(now) {
+            self.unreplicated
+        } else {
+            NodeSet::EMPTY
+        }
+    }
+
+    /// The key has moved to these nodes of a cluster.
+    pub(super) const fn retarget(&mut self, nodes: NodeSet) {
+        self.given = NodeSet::EMPTY;
+        self.only_delete = NodeSet::EMPTY;
+        if !self.unreplicated.is_empty() {
+            self.unreplicated = nodes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_needs_the_replicas_of_the_node_to_which_its_key_has_moved() {
+        let before = NodeSet::first(1);
+        let after = NodeSet::first(2).difference(before);
+        for (replicated_on, expected) in [(NodeSet::EMPTY, NodeSet::EMPTY), (before, after)] {
+            let mut mark = NextOwner::mark(Instant::ORIGIN, Instant::NEVER, replicated_on);
+            mark.retarget(after);
+            assert_eq!(mark.unreplicated(Instant::ORIGIN), expected);
+        }
+    }
+}
