@@ -163,11 +163,14 @@ impl Inspections {
 
     /// Reports the answers when they are complete.
     fn settle(&mut self, cx: &mut Context, id: Id) {
-        if self.open.get(id).is_some_and(|it| it.pending.is_empty())
-            && let Some(Inspection { mut found, .. }) = self.open.remove(id)
-        {
-            found.nodes.sort_unstable_by_key(|(node, _)| *node);
-            cx.emit(Event::Inspected(found));
+        if let Some(inspection) = self.open.get_mut(id).filter(|it| it.pending.is_empty()) {
+            let mut nodes = core::mem::take(&mut inspection.found.nodes);
+            nodes.sort_unstable_by_key(|(node, _)| *node);
+            cx.emit(Event::Inspected(Inspected {
+                nodes,
+                ..inspection.found
+            }));
+            self.open.remove(id);
         }
     }
 }

@@ -206,11 +206,12 @@ impl Table {
     }
 
     pub(super) fn remove(&mut self, id: Id) {
-        if let Some(entry) = self.entries.remove(id) {
+        if let Some(entry) = self.entries.get(id) {
             if let Stage::Acquiring(name) = entry.stage {
                 self.acquisitions.remove(name);
             }
             self.leave(entry.position);
+            self.entries.remove(id);
         }
     }
 

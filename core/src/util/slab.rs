@@ -96,31 +96,31 @@ impl<T> Slab<T> {
         id
     }
 
-    pub(crate) fn get(&self, id: Id) -> Option<&T> {
+    /// The index of an entry; `None` if it was removed. All other methods find their entry through this one.
+    fn find(&self, id: Id) -> Option<usize> {
         let entry = self.entries.get(id.index())?;
-        entry
-            .value
-            .as_ref()
-            .filter(|_| entry.generation == id.generation)
+        (entry.generation == id.generation && entry.value.is_some()).then_some(id.index())
+    }
+
+    pub(crate) fn get(&self, id: Id) -> Option<&T> {
+        self.entries.get(self.find(id)?)?.value.as_ref()
     }
 
     pub(crate) fn get_mut(&mut self, id: Id) -> Option<&mut T> {
-        let entry = self.entries.get_mut(id.index())?;
-        if entry.generation == id.generation {
-            entry.value.as_mut()
-        } else {
-            None
-        }
+        let index = self.find(id)?;
+        self.entries.get_mut(index)?.value.as_mut()
     }
 
-    /// Removes an entry and returns it, if it is still there.
-    pub(crate) fn remove(&mut self, id: Id) -> Option<T> {
-        self.get(id)?;
-        self.free.push(id.index);
-        self.timers.set(id.index(), Instant::NEVER);
-        let entry = self.entries.get_mut(id.index())?;
-        entry.generation = entry.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
-        entry.value.take()
+    /// Drops an entry, if it is still there.
+    pub(crate) fn remove(&mut self, id: Id) {
+        if let Some(index) = self.find(id)
+            && let Some(entry) = self.entries.get_mut(index)
+        {
+            entry.generation = entry.generation.checked_add(1).unwrap_or(NonZeroU32::MIN);
+            entry.value = None;
+            self.free.push(id.index);
+            self.timers.set(index, Instant::NEVER);
+        }
     }
 
     /// The name of the entry at an index, if there is one.
@@ -135,13 +135,13 @@ impl<T> Slab<T> {
 
     /// Sets the timer of an entry; `NEVER` stops it. The timer ends with the entry.
     pub(crate) fn set_timer(&mut self, id: Id, at: Instant) {
-        if self.get(id).is_some() {
-            self.timers.set(id.index(), at);
+        if let Some(index) = self.find(id) {
+            self.timers.set(index, at);
         }
     }
 
     pub(crate) fn has_timer(&self, id: Id) -> bool {
-        self.get(id).is_some() && self.timers.get(id.index()).is_some()
+        self.find(id).and_then(|it| self.timers.get(it)).is_some()
     }
 
     /// When the next timer is due.
