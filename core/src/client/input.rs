@@ -11,12 +11,14 @@ use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::SlotsReply;
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::connection::{Received, SessionError};
+use crate::lock::round::RoundAnswer;
 use crate::locks::Locks;
 use crate::nodes::NodeState;
 use crate::nodes::id::{Conn, NodeId};
 use crate::nodes::problem::Problem;
 use crate::nodes::server_info::ClockSample;
 use crate::time::Instant;
+use crate::token::Fencing;
 use crate::wire::command::{CommandId, Operation};
 use crate::wire::replication::Replication;
 use crate::wire::reply::{
@@ -174,6 +176,10 @@ impl Reader<'_> {
                     None => Problem::Disconnected("it refuses the new credentials".into()),
                 });
             }
+            // the `ZADD` behind this `SET` decides the vote
+            Received::Reply(NodeRequest::Lock(command), Value::Simple(b"OK"), _)
+                if command.operation == Operation::Set
+                    && self.locks.cx.config.fencing == Fencing::On => {}
             Received::Reply(NodeRequest::Lock(command), value, sent) => {
                 if let Some(answer) = self.read(command, value, sent) {
                     self.locks.handle_answer(now, node, command, answer);
@@ -247,44 +253,50 @@ impl Reader<'_> {
 
     /// Reads the reply to a command that was sent for `count` commands of this kind.
     fn read_joined(&mut self, operation: Operation, count: usize, value: Value<'_>, sent: Instant) {
-        if let Value::Array(codes) = value
-            && codes.len() == count
-            && operation == Operation::Release
-        {
-            for code in codes {
-                if let Some(command) = self.joined.pop_front()
-                    && let Some(answer) = self.read(command, code, sent)
-                {
-                    self.locks
-                        .handle_answer(self.now, self.node, command, answer);
+        let (now, node, open) = (self.now, self.node, count.min(self.joined.len()));
+        match (operation, value) {
+            (Operation::Count, Value::Integer(raised)) if !self.locks.is_closed() => {
+                // if a counter was not raised, the client asks by script for each lock
+                let has_raised_all = usize::try_from(raised) == Ok(count);
+                if !has_raised_all && count > 1 {
+                    *self.few_counters_until = now + AFTER_MISS;
+                }
+                for command in self.joined.drain(..open) {
+                    let answer = RoundAnswer::Count(Ok(has_raised_all));
+                    self.locks.on_vote(node, command, answer);
                 }
             }
-            return;
-        }
-        let answer = if let Some(line) = value.as_error() {
-            self.note_refusal(line);
-            // The error may be about one of the commands only. So each is sent again on its own, as if the server did not know
-            // the script.
-            let error = CommandError::Refused(ServerError::new(line).into_no_script());
-            Answer::none(operation, error)
-        } else if let Value::Integer(raised) = value
-            && operation == Operation::Count
-        {
-            // if a counter was not raised, the client asks by script for each lock
-            let has_raised_all = usize::try_from(raised) == Ok(count);
-            if !has_raised_all && count > 1 {
-                *self.few_counters_until = self.now + AFTER_MISS;
+            (Operation::Release, Value::Integer(1)) => {
+                let cx = &mut self.locks.cx;
+                cx.nodes.note_error(node, None);
+                for command in self.joined.drain(..open) {
+                    cx.on_release_answer(node, command.sender, Ok(ReleaseReply::Released));
+                }
+                self.locks.try_close();
             }
-            Answer::Count(Ok(has_raised_all))
-        } else if operation == Operation::Release && value == Value::Integer(1) {
-            Answer::Release(Ok(ReleaseReply::Released))
-        } else {
-            self.found.unexpected(operation)
-        };
-        let count = count.min(self.joined.len());
-        for command in self.joined.drain(..count) {
-            self.locks
-                .handle_answer(self.now, self.node, command, answer.clone());
+            (Operation::Release, Value::Array(codes)) if codes.len() == count => {
+                for code in codes {
+                    if let Some(command) = self.joined.pop_front()
+                        && let Some(answer) = self.read(command, code, sent)
+                    {
+                        self.locks.handle_answer(now, node, command, answer);
+                    }
+                }
+            }
+            _ => {
+                let answer = if let Some(line) = value.as_error() {
+                    self.note_refusal(line);
+                    // The error may be about one of the commands only. So each is sent again on its own, as if the server did not
+                    // know the script.
+                    let error = CommandError::Refused(ServerError::new(line).into_no_script());
+                    Answer::none(operation, error)
+                } else {
+                    self.found.unexpected(operation)
+                };
+                for command in self.joined.drain(..open) {
+                    self.locks.handle_answer(now, node, command, answer.clone());
+                }
+            }
         }
     }
 

@@ -489,6 +489,11 @@ impl PendingRelease {
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
+        let is_waiting = !self.unconfirmed().is_empty() && now < report_to.report_by;
+        if is_waiting && self.report(NodeSet::EMPTY).unknown.len() >= self.needed {
+            // a quorum may still have our key
+            return None;
+        }
         // these nodes did not have our key, and no earlier release of ours can have deleted it
         let lost_before = self
             .held_by_other
@@ -507,7 +512,6 @@ impl PendingRelease {
         let report = self.report(doubtful);
         let is_free = report.unknown.len() < self.needed && !lacks_replicas;
         let is_certain = had_lost || had_key.difference(report.unknown).len() >= self.needed;
-        let is_waiting = !self.unconfirmed().is_empty() && now < report_to.report_by;
         if is_waiting && !(is_free && is_certain) {
             return None;
         }

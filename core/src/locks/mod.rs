@@ -555,7 +555,7 @@ impl Locks {
     }
 
     /// A node has answered a command of a round, which may be decided by now.
-    fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
+    pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.silent.remove(node);
         match &answer {
             RoundAnswer::Count(Err(error))
@@ -580,7 +580,7 @@ impl Locks {
             }
             Lock::Lost(_) => Next::Stay,
         });
-        if let Some(next) = next {
+        if let Some(next) = next.filter(|it| !matches!(it, Next::Stay)) {
             self.follow_up(id, next);
         }
     }
@@ -712,7 +712,7 @@ impl Locks {
     }
 
     /// Closes the client when all releases are complete or the deadline has passed, and reports that.
-    fn try_close(&mut self) {
+    pub(crate) fn try_close(&mut self) {
         let Closing::Until(deadline) = self.closing else {
             return;
         };
