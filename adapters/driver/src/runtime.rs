@@ -5,13 +5,15 @@
 
 use core::fmt::Debug;
 use core::future::{Future, poll_fn};
+use core::mem;
 use core::net::SocketAddr;
 use core::pin::{Pin, pin};
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::io;
 use std::net::ToSocketAddrs;
 use std::path::Path;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
@@ -56,6 +58,13 @@ pub trait Runtime: Debug + Send + Sync + 'static {
 
     /// A timer that is due at `at`.
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>>;
+
+    /// Whether the client may start a thread that ends its short pauses on time. That helps if timers fire a millisecond late, as
+    /// tokio's do: waiters pause for less than that, and meanwhile their lock is unused. The thread only wakes the client's task, so
+    /// a timer must be ready if it is polled after its time.
+    fn wants_timer_thread(&self) -> bool {
+        false
+    }
 
     /// The monotonic clock of the timers.
     fn now(&self) -> Instant {
@@ -129,6 +138,36 @@ impl Alarm {
             self.set = None;
         }
         fired
+    }
+}
+
+/// A thread that wakes a task at an exact time; see [`Runtime::wants_timer_thread`]. It starts at the first use, and ends when this
+/// is dropped.
+#[derive(Default)]
+pub(crate) struct TimerThread(Option<(mpsc::Sender<(Instant, Waker)>, Instant)>);
+
+impl TimerThread {
+    /// Wakes a task at `at`, and not at the time of an earlier call. Does nothing if the system has no thread left.
+    pub(crate) fn wake_at(&mut self, at: Instant, waker: &Waker) {
+        let (sender, set) = self.0.get_or_insert_with(|| {
+            let (sender, times) = mpsc::channel();
+            let thread = thread::Builder::new().name("quorlock-timer".to_owned());
+            _ = thread.spawn(move || Self::run(&times));
+            _ = sender.send((at, waker.clone()));
+            (sender, at)
+        });
+        if mem::replace(set, at) != at {
+            _ = sender.send((at, waker.clone()));
+        }
+    }
+
+    fn run(times: &mpsc::Receiver<(Instant, Waker)>) {
+        while let Ok((mut at, mut waker)) = times.recv() {
+            while let Ok(next) = times.recv_timeout(at.saturating_duration_since(Instant::now())) {
+                (at, waker) = next;
+            }
+            waker.wake();
+        }
     }
 }
 

@@ -28,7 +28,7 @@ use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
 use crate::log;
 use crate::node_status::NodeStatus;
-use crate::runtime::Timer;
+use crate::runtime::{Timer, TimerThread};
 use crate::shared::{ClientState, Shared};
 use crate::target::Target;
 use crate::watched::{Wakers, wake};
@@ -56,6 +56,9 @@ const FEW: usize = 2;
 /// The pause for a node that sends without end. Meanwhile, the runtime polls its sockets and timers, and runs other tasks.
 const REST: Duration = Duration::from_millis(1);
 
+/// A [`TimerThread`] ends pauses up to this length. For longer ones, another millisecond does not matter.
+const SHORT_PAUSE: Duration = Duration::from_millis(4);
+
 /// The longest sleep while there are locks. The timers of a runtime may stop while the machine is suspended, so the task
 /// must read the clock soon after.
 const WATCH: Duration = Duration::from_secs(1);
@@ -66,8 +69,11 @@ pub(crate) struct Driver {
     /// The size of the largest reply that the core accepts.
     largest_reply: usize,
     alarm: Option<TaskTimer>,
+    timer_thread: Option<TimerThread>,
     /// When the core wants to be called again.
     deadline: Option<Instant>,
+    /// Whether a lock is being acquired. Without one, a late timer does no harm, and lets renewals share their writes.
+    is_acquiring: bool,
     /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
     /// before this time can be read now.
     looked_at: Instant,
@@ -120,11 +126,16 @@ impl Driver {
     pub(crate) fn new(client: Arc<ClientState>) -> Self {
         let largest_reply = client.lock().core.config().decode_limits().frame;
         Self {
+            timer_thread: client
+                .runtime
+                .wants_timer_thread()
+                .then(TimerThread::default),
             client,
             largest_reply,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
             alarm: None,
             deadline: None,
+            is_acquiring: false,
             looked_at: Instant::ORIGIN,
             turned_at: Instant::ORIGIN,
             behind_since: None,
@@ -272,6 +283,7 @@ impl Driver {
         }
         let watch = shared.is_busy().then(|| now + WATCH);
         self.deadline = until.into_iter().chain(watch).min();
+        self.is_acquiring = shared.core.is_acquiring();
         shared.runs_at = self.deadline.filter(|at| *at <= now + WATCH);
         if effects.callers() > 0 {
             self.is_quiet = effects.callers() <= FEW;
@@ -351,6 +363,14 @@ impl Driver {
     /// Waits for the deadline of the core or the relay, or for the end of a node's pause. Ready if the loop must go on at once.
     fn sleep(&mut self, cx: &mut Context<'_>, rests: bool) -> Poll<()> {
         let now = self.client.now();
+        if let Some(thread) = &mut self.timer_thread
+            && self.is_acquiring
+            && let Some(at) = self
+                .deadline
+                .filter(|at| now < *at && *at <= now + SHORT_PAUSE)
+        {
+            thread.wake_at(self.client.clock.deadline(at), cx.waker());
+        }
         let rested = rests.then(|| now + REST);
         let deadlines = [self.deadline, rested, self.client.relay.deadline()];
         match deadlines.into_iter().flatten().min() {

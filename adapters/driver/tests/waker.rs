@@ -29,6 +29,7 @@ struct Controls {
     /// Runs when the task polls its timer, which is the last thing it does before it sleeps.
     interruption: Option<Box<dyn FnOnce() + Send>>,
     timer: Option<Instant>,
+    wants_timer_thread: bool,
     writes: usize,
     writes_fail: bool,
     writes_panic: bool,
@@ -65,6 +66,10 @@ impl Runtime for ByHand {
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
         self.with(|it| it.timer = Some(at));
         Box::pin(self.clone())
+    }
+
+    fn wants_timer_thread(&self) -> bool {
+        self.with(|it| it.wants_timer_thread)
     }
 }
 
@@ -154,7 +159,10 @@ fn acquire(client: &Client, key: u8, patience: Duration) -> Polled<Guard> {
 
 /// A client that holds one lock, and its sleeping task.
 fn start() -> (ByHand, Client, Polled<()>, Guard) {
-    let runtime = ByHand::default();
+    start_on(ByHand::default())
+}
+
+fn start_on(runtime: ByHand) -> (ByHand, Client, Polled<()>, Guard) {
     let shared = runtime.clone();
     let builder = Builder::new(move || Ok(Arc::new(shared)));
     let client = builder.nodes(["127.0.0.1:1"]).unwrap().build().unwrap();
@@ -188,6 +196,26 @@ fn a_request_that_comes_after_the_task_has_looked_wakes_it() {
     task.poll();
     assert!(runtime.with(|it| it.interruption.is_none()), "it has slept");
     assert!(task.is_woken());
+}
+
+#[test]
+fn a_thread_ends_a_short_pause_if_the_runtime_wants_that() {
+    for wants_thread in [false, true] {
+        // on a busy machine, a pause may be over before the task sleeps
+        let was_woken = (0..5).any(|_| {
+            let runtime = ByHand::default();
+            runtime.with(|it| it.wants_timer_thread = wants_thread);
+            let (_, client, mut task, _guard) = start_on(runtime);
+            let _waiter = acquire(&client, 0, 3 * SHORT);
+            for _ in 0..3 {
+                task.poll();
+            }
+            assert!(wants_thread || !task.is_woken());
+            thread::sleep(100 * SHORT);
+            task.is_woken()
+        });
+        assert_eq!(was_woken, wants_thread);
+    }
 }
 
 #[test]

@@ -166,6 +166,10 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
         self.0.timer(at)
     }
+
+    fn wants_timer_thread(&self) -> bool {
+        self.0.wants_timer_thread()
+    }
 }
 
 /// A stream that sends commands over a connection of [`redis`], for your own [`Runtime`].

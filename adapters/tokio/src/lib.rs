@@ -5,8 +5,7 @@
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
 use core::{future::poll_fn, net::SocketAddr, panic::AssertUnwindSafe};
-use std::sync::{Arc, mpsc};
-use std::{io, panic::catch_unwind, thread, time::Instant};
+use std::{io, panic::catch_unwind, sync::Arc, sync::mpsc, thread, time::Instant};
 
 pub use quorlock_driver::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -16,8 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::{coop::unconstrained, yield_now};
 use tokio::time::{self, Sleep, sleep_until};
 
-/// A builder for a client with its own thread. So it renews leases and notices losses even if your tasks block their
-/// threads.
+/// A builder for a client with its own thread. So it renews leases and notices losses even if your tasks block their threads.
 #[must_use]
 pub fn builder() -> Builder {
     Builder::new(|| Ok(Arc::new(TokioRuntime::on_own_thread()?)))
@@ -67,10 +65,8 @@ impl TokioRuntime {
     /// The runtime of this handle. I/O and time must be enabled (`enable_all`).
     #[must_use]
     pub const fn with_handle(handle: Handle) -> Self {
-        Self {
-            handle,
-            thread: None,
-        }
+        let thread = None;
+        Self { handle, thread }
     }
 }
 
@@ -101,6 +97,10 @@ impl Runtime for TokioRuntime {
             looking: None,
             runtime: self.clone(),
         })
+    }
+
+    fn wants_timer_thread(&self) -> bool {
+        self.thread.is_some()
     }
 
     fn now(&self) -> Instant {

@@ -216,6 +216,13 @@ impl CoreClient {
         self.locks.table.is_granted(lock.0)
     }
 
+    /// Whether any lock is being acquired. Waiters pause for less than a millisecond, so a loop gains from exact timers while this
+    /// is true.
+    #[must_use]
+    pub fn is_acquiring(&self) -> bool {
+        self.locks.table.is_acquiring()
+    }
+
     /// See [`Locks::holds_any`].
     #[must_use]
     pub fn holds_any(&self, keys: &Keys) -> bool {

@@ -220,6 +220,11 @@ impl Table {
         self.get(id).lease.is_some()
     }
 
+    /// Whether any lock is not granted yet.
+    pub(crate) fn is_acquiring(&self) -> bool {
+        self.acquisitions.len() > 0
+    }
+
     /// Whether any lock is held.
     pub(crate) fn holds_lock(&self) -> bool {
         let mut stages = self.entries.values().map(|entry| &entry.stage);
