@@ -6,7 +6,7 @@
 //!
 //! The client proposes the time of the servers, so one round is nearly always enough. This also keeps the order after a node has
 //! lost its counter and was in quarantine. All keys share 65,536 counters: now and then that costs a second round, but it never
-//! breaks the order. In a cluster, each hash slot has that many counters.
+//! breaks the order. In a cluster, each hash slot has that many counters, and `claim.lua` removes the old ones.
 //!
 //! If nodes refuse a token, the client proposes another one:
 //! * If another token was higher, it proposes a time a little ahead. So a distant client is not outbid again and again. The distance

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use quorlock_core::FencingToken;
+use quorlock_core::server::COUNTERS;
 use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
@@ -13,6 +14,10 @@ use quorlock_core::server::script::{
 use crate::call::Call;
 use crate::reply::{CommandResult, Failure, Response};
 use crate::request::{integer, is_flush_mode};
+use crate::store::{Data, Expiry};
+
+/// The member of a set of counters that stands for each counter that the set lacks.
+const FLOOR: &[u8] = b"floor";
 
 /// A script, and the Rust function for it.
 type Program = (&'static Script, fn(&mut Run<'_, '_>) -> CommandResult);
@@ -237,7 +242,10 @@ impl<'r, 'n> Run<'r, 'n> {
         let counters = self.keys.last().ok_or(Failure::NOT_OURS)?;
         let mut highest = 0;
         for number in 7..7 + locks {
-            let score = self.redis(&[b"ZSCORE", counters, self.text(number)?])?;
+            let mut score = self.redis(&[b"ZSCORE", counters, self.text(number)?])?;
+            if score == Response::Null {
+                score = self.redis(&[b"ZSCORE", counters, FLOOR])?;
+            }
             if let Response::Score(score) = score {
                 highest = score.max(highest);
             }
@@ -257,10 +265,31 @@ impl<'r, 'n> Run<'r, 'n> {
         if token > us.max(highest).saturating_add(self.number(6)?) {
             return Ok(Some((-5, highest)));
         }
+        let mut has_added = false;
         for number in 7..7 + locks {
-            self.redis(&[b"ZADD", counters, self.text(5)?, self.text(number)?])?;
+            let added = self.redis(&[b"ZADD", counters, self.text(5)?, self.text(number)?])?;
+            has_added |= added == Response::Integer(1);
+        }
+        if has_added && counters != COUNTERS {
+            self.prune(counters)?;
         }
         Ok(None)
+    }
+
+    /// `prune` of the scripts.
+    fn prune(&mut self, counters: &Bytes) -> Result<(), Failure> {
+        let (key, floor) = (self.call.key(counters), self.us() - 10_000_000);
+        if let Some(Data::Scores(scores)) = self.call.node.store.value(&key, self.call.now)
+            && scores.len() > 16
+            && scores.values().any(|score| *score <= floor)
+        {
+            let mut kept = scores.clone();
+            kept.retain(|_, score| *score > floor);
+            kept.insert(Bytes::from_static(FLOOR), floor);
+            let (store, now) = (&mut self.call.node.store, self.call.now);
+            store.insert(&key, Data::Scores(kept), Expiry::Never, now)?;
+        }
+        Ok(())
     }
 
     /// The reply: `{code, value, clock of the server}`.

@@ -1,7 +1,7 @@
 -- What all scripts begin with that give a lock to an owner.
 -- ARGV: owner, lease in ms, deadline in us by the clock of the server (0: none), text of the armed key ('': not compared),
 --   proposed token ('': none), most us that it may be ahead, the counter of each lock
--- The counters are members of a sorted set, which is the last key.
+-- The counters are members of a sorted set, which is the last key. Its member 'floor' stands for each counter that it lacks.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]
 
@@ -15,18 +15,30 @@ local function refuse_command(armed_key)
   end
 end
 
+-- A cluster has a set for each hash slot, so all sets together could have a billion counters. This removes those that are 10 s old.
+-- The floor is at least as high as each of them, so tokens still rise.
+local function prune(counters)
+  if counters ~= 'quorlock:tokens' and (tonumber(redis.pcall('ZCARD', counters)) or 0) > 16 then
+    local floor = string.format('%.0f', us - 10000000)
+    if (tonumber(redis.pcall('ZREMRANGEBYSCORE', counters, '-inf', floor)) or 0) > 0 then
+      redis.call('ZADD', counters, floor, 'floor')
+    end
+  end
+end
+
 -- {-4, counter, us}: the token is not above the counters. {-5, counter, us}: it is too far ahead.
 -- Otherwise the counters get it.
 local function refuse_token(locks)
   if ARGV[5] == '' then
     return
   end
-  local token, highest = tonumber(ARGV[5]), 0
+  local counters, token, highest, added = KEYS[#KEYS], tonumber(ARGV[5]), 0, 0
   for i = 7, 6 + locks do
-    highest = math.max(highest, tonumber(redis.call('ZSCORE', KEYS[#KEYS], ARGV[i]) or 0))
+    local counter = redis.call('ZSCORE', counters, ARGV[i]) or redis.call('ZSCORE', counters, 'floor')
+    highest = math.max(highest, tonumber(counter or 0))
   end
   if highest >= 2 ^ 53 - 1 then
-    return redis.error_reply('WRONGTYPE the fencing counter of this lock holds no token: remove ' .. ARGV[7] .. ' from ' .. KEYS[#KEYS])
+    return redis.error_reply('WRONGTYPE the fencing counter of this lock holds no token: remove ' .. ARGV[7] .. ' from ' .. counters)
   end
   if token <= highest then
     return {-4, highest, us}
@@ -35,7 +47,10 @@ local function refuse_token(locks)
     return {-5, highest, us}
   end
   for i = 7, 6 + locks do
-    redis.call('ZADD', KEYS[#KEYS], ARGV[5], ARGV[i])
+    added = added + redis.call('ZADD', counters, ARGV[5], ARGV[i])
+  end
+  if added > 0 then
+    prune(counters)
   end
 end
 

@@ -39,13 +39,13 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "c3503a94e3c2afabe190dde2486b5d6a12f26817",
+    sha: "19b9d671a8171f0b4d6bb8d7276554015d5e15b1",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "ae050592a23058f06a300e7a1a72fb7a4e6523c8",
+    sha: "6fd6225c22b94aca9086f3860969637062340b3a",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "dafe622353d54d4c7ce75c60472ad21b333cedc5",
+    sha: "679a5d95e46ac8aae41f30f0bf95b88bd344fa13",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

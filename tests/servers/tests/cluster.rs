@@ -29,6 +29,7 @@ use quorlock_tests::{on_each_make, ports, turn};
 
 on_each_make!(
     keys_of_all_slots,
+    a_new_counter_removes_the_old_ones_of_its_slot,
     the_cluster_is_found_through_any_node,
     a_slot_moves_under_a_hundred_clients,
     a_lock_moves_with_its_slot,
@@ -45,6 +46,7 @@ on_each_make!(
 // Redis 6 redirects a command that finds only some of its keys, and has no channels of slots.
 on_each_make!(Redis 6:
     keys_of_all_slots,
+    a_new_counter_removes_the_old_ones_of_its_slot,
     a_lock_moves_with_its_slot,
     a_job_is_marked_while_its_slot_moves,
     a_lock_that_its_replica_confirmed_is_not_lost,
@@ -86,6 +88,38 @@ fn builder() -> Builder {
 
 fn built(builder: Builder) -> Client {
     builder.build().expect("a client")
+}
+
+fn a_new_counter_removes_the_old_ones_of_its_slot(plain: &Options) {
+    let _turn = turn::take();
+    let cluster = Cluster::start(plain);
+    let client = client_of(&cluster[..1]);
+    let lock = |order: u32| {
+        let request = client.lock(format!("{{user:7}}:order:{order}"));
+        smol::block_on(async {
+            request
+                .acquire_within(PATIENCE)
+                .await
+                .unwrap()
+                .release()
+                .await
+        })
+    };
+    lock(0);
+    let mut node = Connection::to(&cluster[home_of(slot_of(&cluster[0], "user:7"))]);
+    let sets = node.call(&["KEYS", "quorlock:tokens*"]);
+    let set = sets.value().as_items().unwrap().next().unwrap();
+    let set = set.as_str().unwrap();
+    for counter in 0..100 {
+        node.call(&["ZADD", set, "1700000000000000", &format!("old {counter}")]);
+    }
+    // a user without this right still gets locks, and then the counters stay
+    for (order, right, members) in [(1, "-zremrangebyscore", 102), (2, "+zremrangebyscore", 4)] {
+        node.order(&["ACL", "SETUSER", "default", right]);
+        lock(order);
+        let left = node.call(&["ZCARD", set]);
+        assert_eq!(left.value().as_int(), Some(members), "{right}");
+    }
 }
 
 /// Enough keys to reach the slots of all primaries.

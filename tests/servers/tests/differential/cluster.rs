@@ -17,7 +17,11 @@ use quorlock_tests::{on_each_make, turn};
 
 use crate::scripts::SCRIPTS;
 
-on_each_make!(newest protocol: scripts_do_the_same_while_their_slot_moves);
+on_each_make!(
+    newest protocol:
+    scripts_do_the_same_while_their_slot_moves,
+    tokens_rise_after_old_counters_are_removed,
+);
 
 /// The keys that move. Both are in one slot.
 const TAG: &str = "foo";
@@ -81,11 +85,12 @@ impl Pair {
         }
     }
 
-    fn agree(&mut self, question: &str) {
-        self.agree_on(&question.split(' ').collect::<Vec<_>>());
+    fn agree(&mut self, question: &str) -> String {
+        self.agree_on(&question.split(' ').collect::<Vec<_>>())
     }
 
-    fn agree_on(&mut self, question: &[&str]) {
+    /// Returns the reply of both.
+    fn agree_on(&mut self, question: &[&str]) -> String {
         let real = self.real.call(question);
         let words: Vec<&[u8]> = question.iter().map(|word| word.as_bytes()).collect();
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
@@ -94,6 +99,7 @@ impl Pair {
             .handle_input(NOW, self.connection, &mut input, &mut output);
         let told = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         assert_eq!(told(&output), told(real.bytes()), "{question:?}");
+        told(&output)
     }
 
     fn learn(&mut self, change: impl FnOnce(&mut ClusterView)) {
@@ -246,4 +252,34 @@ fn scripts_do_the_same_while_their_slot_moves(plain: &Options) {
         write(&mut target, case);
         run(&mut target, case);
     }
+}
+
+/// A set of 16 counters is small enough to stay as it is. Then a new counter removes those that are at least 10 s old.
+fn tokens_rise_after_old_counters_are_removed(plain: &Options) {
+    let _turn = turn::take();
+    let skew = Skew::build(Path::new(env!("CARGO_TARGET_TMPDIR")));
+    let cluster = Cluster::start(&skew.steer(plain.clone()));
+    skew.freeze(Duration::from_micros(NOW.as_micros()));
+    let mut pair = Pair::of(&cluster, home_of(HashSlot::of(TAG.as_bytes()).number()));
+    pair.agree_on(&["SCRIPT", "LOAD", ACQUIRE.text]);
+    let (now, old) = (NOW.as_micros(), NOW.as_micros() - 10_000_000);
+    // returns the code of the script, and the number of members afterwards
+    let mut acquire = |counter: u64, token: u64| {
+        let call = format!("2 @lock @tokens we 900 0 - {token} 0 {counter}");
+        let reply = pair.agree(&spelled(&format!("EVALSHA {} {call}", ACQUIRE.sha), 0));
+        for member in (0..18).map(|it| it.to_string()).chain(["floor".into()]) {
+            pair.agree(&spelled(&format!("ZSCORE @tokens {member}"), 0));
+        }
+        let members = pair.real.call(&["ZCARD", &spelled("@tokens", 0)]);
+        let code = reply.lines().nth(1).unwrap().to_owned();
+        (code, members.value().as_int().unwrap())
+    };
+    for counter in 0..16 {
+        // the counters 14 and 15 are younger than 10 s
+        let members = u64::cast_signed(counter) + 1;
+        assert_eq!(acquire(counter, old - 13 + counter), (":1".into(), members));
+    }
+    assert_eq!(acquire(16, now), (":1".into(), 4), "14, 15, 16, the floor");
+    assert_eq!(acquire(13, old), (":-4".into(), 4), "its former token");
+    assert_eq!(acquire(13, old + 1), (":1".into(), 5));
 }
