@@ -49,7 +49,7 @@ impl ClientId {
     }
 }
 
-/// The value that a node stores for a lock: the client, and a counter. Each round uses a new one, so that a late command can't
+/// The value that a node stores for a lock: the client, and a number. Each round uses a new one, so that a late command can't
 /// affect a newer lock.
 ///
 /// As text it has 49 bytes: 32 hexadecimal digits, a dash, 16 hexadecimal digits.
@@ -67,7 +67,7 @@ impl ClientId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Owner {
     client: ClientId,
-    counter: u64,
+    number: u64,
 }
 
 impl Owner {
@@ -79,22 +79,22 @@ impl Owner {
 
     /// The owner of a client's round with this number.
     #[must_use]
-    pub const fn new(client: ClientId, counter: u64) -> Self {
-        Self { client, counter }
+    pub const fn new(client: ClientId, number: u64) -> Self {
+        Self { client, number }
     }
 
     /// The number that tells this owner from the others of its client.
     #[must_use]
-    pub const fn counter(self) -> u64 {
-        self.counter
+    pub const fn number(self) -> u64 {
+        self.number
     }
 
     /// Reads an owner that a node stores. `None` if another program has written the value.
     #[must_use]
     pub fn from_text(text: &[u8]) -> Option<Self> {
-        let (client, counter) = core::str::from_utf8(text).ok()?.split_once('-')?;
+        let (client, number) = core::str::from_utf8(text).ok()?.split_once('-')?;
         let client = ClientId(u128::from_str_radix(client, 16).ok()?.to_be_bytes());
-        let owner = Self::new(client, u64::from_str_radix(counter, 16).ok()?);
+        let owner = Self::new(client, u64::from_str_radix(number, 16).ok()?);
         (owner.text() == *text).then_some(owner)
     }
 
@@ -113,7 +113,7 @@ impl Owner {
             }
         };
         write(0, &self.client.0);
-        write(33, &self.counter.to_be_bytes());
+        write(33, &self.number.to_be_bytes());
         text
     }
 }
@@ -121,7 +121,7 @@ impl Owner {
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let client = u128::from_be_bytes(self.client.0);
-        write!(f, "{client:032x}-{:016x}", self.counter)
+        write!(f, "{client:032x}-{:016x}", self.number)
     }
 }
 
@@ -147,8 +147,8 @@ mod tests {
         for other in ["", "-", "mine", "+1-2", "ff-ff"] {
             assert_eq!(Owner::from_text(other.as_bytes()), None);
         }
-        for (client, counter) in [(0, 0), (u128::MAX, u64::MAX), (0x1234_abcd, 99)] {
-            let owner = Owner::new(ClientId(u128::to_be_bytes(client)), counter);
+        for (client, number) in [(0, 0), (u128::MAX, u64::MAX), (0x1234_abcd, 99)] {
+            let owner = Owner::new(ClientId(u128::to_be_bytes(client)), number);
             assert_eq!(owner.to_string().as_bytes(), owner.text());
             assert_eq!(Owner::from_text(&owner.text()), Some(owner));
         }

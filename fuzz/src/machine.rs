@@ -474,8 +474,8 @@ impl Reply {
             (Instruction::Set(_), Self::Missing | Self::Done | Self::HeldByOther(_)) => {
                 Some(Answer::Set(Ok(matches!(self, Self::Done))))
             }
-            (Instruction::Count(_), Self::Done | Self::TokenTooLow(_)) => {
-                Some(Answer::Count(Ok(matches!(self, Self::Done))))
+            (Instruction::RaiseCounter(_), Self::Done | Self::TokenTooLow(_)) => {
+                Some(Answer::RaiseCounter(Ok(matches!(self, Self::Done))))
             }
             (Instruction::Clock, Self::Done) => Some(Answer::Clock(Ok(()))),
             (Instruction::Subscribe, Self::Done) => Some(Answer::Subscribe(Ok(()))),

@@ -39,7 +39,7 @@ pub struct Guard {
     handle: Arc<Handle>,
     state: Arc<LockState>,
     // The facts of the grant. They are packed, because a program may hold many locks.
-    owner_counter: u64,
+    owner_number: u64,
     token: FencingToken,
     has_token: bool,
     rounds: u32,
@@ -65,7 +65,7 @@ pub struct Grant {
 impl Guard {
     pub(crate) fn new(handle: Arc<Handle>, state: Arc<LockState>, acquired: &Acquired) -> Self {
         Self {
-            owner_counter: acquired.owner.counter(),
+            owner_number: acquired.owner.number(),
             token: acquired.token.unwrap_or(FencingToken::MAX),
             has_token: acquired.token.is_some(),
             rounds: acquired.rounds,
@@ -294,7 +294,7 @@ impl Guard {
     /// The text that the nodes store under the key.
     #[must_use]
     pub fn owner(&self) -> Owner {
-        Owner::new(self.handle.state.id, self.owner_counter)
+        Owner::new(self.handle.state.id, self.owner_number)
     }
 
     /// The fencing token. It is larger than the token of every earlier holder, and renewals do not change it. Send it with

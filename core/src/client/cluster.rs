@@ -76,7 +76,7 @@ impl CoreClient {
     pub(super) fn follow_redirects(&mut self, node: NodeId, redirects: Vec<(CommandId, Redirect)>) {
         for (command, Redirect { slot, to, asking }) in redirects {
             let Some(to) = self.find(to) else {
-                self.refuse(node, command, Problem::TooManyPrimaries);
+                self.fail_unsent(node, command, Problem::TooManyPrimaries);
                 continue;
             };
             if !asking {

@@ -48,7 +48,7 @@ impl CoreClient {
             replication: self.config.replication,
             granted: &mut link.granted,
             open_waits: &mut link.open_waits,
-            joined: &mut link.joined,
+            coalesced: &mut link.coalesced,
             few_counters_until: &mut self.few_counters_until,
             found: Found::default(),
         };
@@ -123,8 +123,8 @@ struct Reader<'a> {
     granted: &'a mut VecDeque<(CommandId, Answer)>,
     /// See [`Link::open_waits`].
     open_waits: &'a mut u8,
-    /// See [`Link::joined`].
-    joined: &'a mut VecDeque<CommandId>,
+    /// See [`Link::coalesced`].
+    coalesced: &'a mut VecDeque<CommandId>,
     /// See [`CoreClient::few_counters_until`].
     few_counters_until: &'a mut Instant,
     found: Found,
@@ -185,8 +185,8 @@ impl Reader<'_> {
                     self.locks.handle_answer(now, node, command, answer);
                 }
             }
-            Received::Reply(NodeRequest::Joined(operation, count), value, sent) => {
-                self.read_joined(operation, count, value, sent);
+            Received::Reply(NodeRequest::Coalesced(operation, count), value, sent) => {
+                self.read_coalesced(operation, count, value, sent);
             }
             Received::Reply(NodeRequest::Replicas, value, _) => self.count_replicas(value),
             Received::Reply(NodeRequest::Replicated(command), value, sent) => {
@@ -252,31 +252,37 @@ impl Reader<'_> {
     }
 
     /// Reads the reply to a command that was sent for `count` commands of this kind.
-    fn read_joined(&mut self, operation: Operation, count: usize, value: Value<'_>, sent: Instant) {
-        let (now, node, open) = (self.now, self.node, count.min(self.joined.len()));
+    fn read_coalesced(
+        &mut self,
+        operation: Operation,
+        count: usize,
+        value: Value<'_>,
+        sent: Instant,
+    ) {
+        let (now, node, open) = (self.now, self.node, count.min(self.coalesced.len()));
         match (operation, value) {
-            (Operation::Count, Value::Integer(raised)) if !self.locks.is_closed() => {
+            (Operation::RaiseCounter, Value::Integer(raised)) if !self.locks.is_closed() => {
                 // if a counter was not raised, the client asks by script for each lock
                 let has_raised_all = usize::try_from(raised) == Ok(count);
                 if !has_raised_all && count > 1 {
                     *self.few_counters_until = now + AFTER_MISS;
                 }
-                for command in self.joined.drain(..open) {
-                    let answer = RoundAnswer::Count(Ok(has_raised_all));
+                for command in self.coalesced.drain(..open) {
+                    let answer = RoundAnswer::RaiseCounter(Ok(has_raised_all));
                     self.locks.on_vote(node, command, answer);
                 }
             }
             (Operation::Release, Value::Integer(1)) => {
                 let cx = &mut self.locks.cx;
                 cx.nodes.note_error(node, None);
-                for command in self.joined.drain(..open) {
+                for command in self.coalesced.drain(..open) {
                     cx.on_release_answer(node, command.sender, Ok(ReleaseReply::Released));
                 }
                 self.locks.try_close();
             }
             (Operation::Release, Value::Array(codes)) if codes.len() == count => {
                 for code in codes {
-                    if let Some(command) = self.joined.pop_front()
+                    if let Some(command) = self.coalesced.pop_front()
                         && let Some(answer) = self.read(command, code, sent)
                     {
                         self.locks.handle_answer(now, node, command, answer);
@@ -293,7 +299,7 @@ impl Reader<'_> {
                 } else {
                     self.found.unexpected(operation)
                 };
-                for command in self.joined.drain(..open) {
+                for command in self.coalesced.drain(..open) {
                     self.locks.handle_answer(now, node, command, answer.clone());
                 }
             }

@@ -39,10 +39,10 @@ const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 const OPEN_WAITS: u8 = 2;
 
 /// The most commands that are sent as one: meanwhile the server does nothing else.
-const MOST_JOINED: usize = 32;
+const MOST_COALESCED: usize = 32;
 
 /// The most counters in one `ZADD` after a `ZADD` for several locks has missed one. A miss costs each lock of its `ZADD` two more
-/// round trips, each with a script. A lower limit would mean many more open commands, and so less room for rounds.
+/// round trips, each with a script. A lower limit would mean many more open commands, and so less capacity for rounds.
 const FEW_COUNTERS: usize = 4;
 
 /// How long the client keeps to [`FEW_COUNTERS`] after the last miss.
@@ -72,7 +72,7 @@ pub struct CoreClient {
     outputs: VecDeque<Output>,
     random: Random,
     /// Commands that are sent as one `ZADD`.
-    counts: Vec<Command>,
+    raises: Vec<Command>,
     /// Until this time, a `ZADD` has at most [`FEW_COUNTERS`].
     few_counters_until: Instant,
     /// Releases that are sent as one call.
@@ -133,7 +133,7 @@ impl CoreClient {
             connections: 0,
             outputs: VecDeque::new(),
             random: Random::new(!config.seed),
-            counts: Vec::new(),
+            raises: Vec::new(),
             few_counters_until: Instant::ORIGIN,
             releases: Vec::new(),
             scratch: BytesMut::new(),
@@ -317,8 +317,8 @@ impl CoreClient {
     /// something to poll.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.locks.advance(now);
-        while let Some(place) = self.link_timers.pop_due(now) {
-            if let Some(node) = NodeId::new(place) {
+        while let Some(index) = self.link_timers.pop_due(now) {
+            if let Some(node) = NodeId::new(index) {
                 self.on_link_timeout(node);
             }
         }
@@ -493,9 +493,11 @@ impl CoreClient {
     fn flush(&mut self) {
         loop {
             match self.locks.cx.commands.pop_front() {
-                Some(command) => self.send_or_join(command),
-                None if !self.counts.is_empty() || !self.releases.is_empty() => self.send_joined(),
-                None if self.use_room() => {}
+                Some(command) => self.send_or_coalesce(command),
+                None if !self.raises.is_empty() || !self.releases.is_empty() => {
+                    self.send_coalesced();
+                }
+                None if self.use_capacity() => {}
                 None => break,
             }
         }
@@ -505,7 +507,7 @@ impl CoreClient {
     }
 
     /// Notes which nodes are not busy any more, and starts rounds that have waited. Returns true if there are new commands.
-    fn use_room(&mut self) -> bool {
+    fn use_capacity(&mut self) -> bool {
         let cx = &mut self.locks.cx;
         if cx.busy.is_empty() && cx.waiting_rounds.is_empty() {
             return false;
@@ -523,43 +525,44 @@ impl CoreClient {
     /// Collects commands that can be sent as one: many `ZADD` as a single one, and many releases as a single call. That costs the
     /// server half as much. They wait until there is nothing else to send, or until a later command must come after them.
     /// Commands for the same key keep their order.
-    fn send_or_join(&mut self, command: Command) {
+    fn send_or_coalesce(&mut self, command: Command) {
         let operation = command.operation();
         let goes_with = |others: &[Command]| {
-            others.len() < MOST_JOINED && others.first().is_none_or(|first| first.to == command.to)
+            others.len() < MOST_COALESCED
+                && others.first().is_none_or(|first| first.to == command.to)
         };
-        if operation == Operation::Count {
+        if operation == Operation::RaiseCounter {
             let is_full =
-                self.counts.len() >= FEW_COUNTERS && self.locks.cx.now < self.few_counters_until;
-            if is_full || !goes_with(&self.counts) {
-                self.send_counts();
+                self.raises.len() >= FEW_COUNTERS && self.locks.cx.now < self.few_counters_until;
+            if is_full || !goes_with(&self.raises) {
+                self.send_raises();
             }
-            self.counts.push(command);
+            self.raises.push(command);
             return;
         }
-        let joins = command.is_joinable_release();
+        let coalesces = command.is_coalescible_release();
         // keys often differ only at their ends, so comparing the last bytes first saves most calls of `memcmp`
         let last = command.keys.first().last();
         let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;
-        if joins && !goes_with(&self.releases)
+        if coalesces && !goes_with(&self.releases)
             || command.keys.are_several()
             || self.releases.iter().any(is_next)
         {
-            self.send_joined();
+            self.send_coalesced();
         }
-        if joins {
+        if coalesces {
             self.releases.push(command);
         } else {
             // `TIME` and `SET` go before the `ZADD`, and every other command after it
             if !matches!(operation, Operation::Clock | Operation::Set) {
-                self.send_counts();
+                self.send_raises();
             }
             self.send(&command);
         }
     }
 
-    fn send_joined(&mut self) {
-        self.send_counts();
+    fn send_coalesced(&mut self) {
+        self.send_raises();
         let releases = mem::take(&mut self.releases);
         if let [first, _, ..] = &*releases
             && let mut options = first.to.iter().map(|node| self.locks.options(node, first))
@@ -567,7 +570,7 @@ impl CoreClient {
         {
             self.scratch.clear();
             Command::encode_releases(&releases, &mut self.scratch);
-            self.transmit_joined(&releases);
+            self.transmit_coalesced(&releases);
         } else {
             for release in &releases {
                 self.send(release);
@@ -577,30 +580,30 @@ impl CoreClient {
         self.releases.clear();
     }
 
-    fn send_counts(&mut self) {
-        if self.counts.is_empty() {
+    fn send_raises(&mut self) {
+        if self.raises.is_empty() {
             return;
         }
-        let counts = mem::take(&mut self.counts);
+        let raises = mem::take(&mut self.raises);
         self.scratch.clear();
-        Command::encode_counts(&counts, &mut self.scratch);
-        self.transmit_joined(&counts);
-        self.counts = counts;
-        self.counts.clear();
+        Command::encode_raises(&raises, &mut self.scratch);
+        self.transmit_coalesced(&raises);
+        self.raises = raises;
+        self.raises.clear();
     }
 
     /// Sends one encoded command in place of these commands, to their nodes.
-    fn transmit_joined(&mut self, commands: &[Command]) {
+    fn transmit_coalesced(&mut self, commands: &[Command]) {
         let Some(first) = commands.first() else {
             return;
         };
         let ids = || commands.iter().map(|command| command.id);
-        let request = NodeRequest::Joined(first.operation(), commands.len());
+        let request = NodeRequest::Coalesced(first.operation(), commands.len());
         for node in first.to {
             if let Err(problem) = self.transmit(node, first, request) {
-                ids().for_each(|id| self.refuse(node, id, problem.clone()));
+                ids().for_each(|id| self.fail_unsent(node, id, problem.clone()));
             } else if let Some(link) = self.links.get_mut(node.index()) {
-                link.joined.extend(ids());
+                link.coalesced.extend(ids());
             }
         }
     }
@@ -622,7 +625,7 @@ impl CoreClient {
                 encoded_for = Some(options);
             }
             if let Err(problem) = self.transmit(node, command, request) {
-                self.refuse(node, command.id, problem);
+                self.fail_unsent(node, command.id, problem);
             }
         }
     }
@@ -643,13 +646,13 @@ impl CoreClient {
         if !link.session.is_ready() {
             return Err(Problem::Connecting);
         }
-        // New acquires may use only half of the limit, to leave room for their releases. Some commands are always sent: releases,
+        // New acquires may use only half of the limit, to leave capacity for their releases. Some commands are always sent: releases,
         // renewals and repairs (a held lock must not expire because of other locks), the `ZADD` after a `SET`, and subscriptions
         // (which have their own limit).
         let has_right_of_way = command.id.release.is_some()
             || matches!(
                 operation,
-                Operation::Count
+                Operation::RaiseCounter
                     | Operation::Extend
                     | Operation::Release
                     | Operation::Repair
@@ -665,7 +668,7 @@ impl CoreClient {
         let was_idle = link.session.in_flight() == 0;
         if matches!(
             operation,
-            Operation::Acquire | Operation::Count | Operation::HandOver
+            Operation::Acquire | Operation::RaiseCounter | Operation::HandOver
         ) {
             link.pad_counters(now, &self.config);
         }
@@ -678,7 +681,7 @@ impl CoreClient {
             Operation::Acquire
             | Operation::Arm
             | Operation::Clock
-            | Operation::Count
+            | Operation::RaiseCounter
             | Operation::Extend
             | Operation::HandOver
             | Operation::Inspect
@@ -693,7 +696,7 @@ impl CoreClient {
             link.ask_for_replicas(now);
         }
         if link.session.in_flight() >= self.locks.cx.batch() {
-            // `use_room` checks this more exactly
+            // `use_capacity` checks this more exactly
             self.locks.cx.busy.insert(node);
         }
         if was_idle {
@@ -703,7 +706,7 @@ impl CoreClient {
     }
 
     /// The command was not sent to this node.
-    fn refuse(&mut self, node: NodeId, id: CommandId, problem: Problem) {
+    fn fail_unsent(&mut self, node: NodeId, id: CommandId, problem: Problem) {
         let answer = Answer::none(id.operation, CommandError::NotSent(problem));
         self.locks
             .handle_answer(self.locks.cx.now, node, id, answer);
@@ -822,10 +825,10 @@ impl CoreClient {
                 NodeRequest::Lock(command) | NodeRequest::Replicated(command) => {
                     self.lose_command(node, command);
                 }
-                NodeRequest::Joined(_, count) => {
+                NodeRequest::Coalesced(_, count) => {
                     for _ in 0..count {
                         let link = self.links.get_mut(node.index());
-                        if let Some(command) = link.and_then(|link| link.joined.pop_front()) {
+                        if let Some(command) = link.and_then(|link| link.coalesced.pop_front()) {
                             self.lose_command(node, command);
                         }
                     }

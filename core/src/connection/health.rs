@@ -32,8 +32,8 @@ pub(crate) enum NodeRequest {
     Login,
     /// A command of a lock.
     Lock(CommandId),
-    /// One command that was sent for this many commands; see [`Link::joined`].
-    Joined(Operation, usize),
+    /// One command that was sent for this many commands; see [`Link::coalesced`].
+    Coalesced(Operation, usize),
     /// `WAIT` or `WAITAOF`, which counts the replicas that have all earlier [`Replicated`](Self::Replicated) commands.
     Replicas,
     /// A command of a lock that counts only if enough replicas have it.
@@ -55,8 +55,8 @@ pub(crate) struct Link {
     pub(crate) granted: VecDeque<(CommandId, Answer)>,
     /// How many [`Replicas`](NodeRequest::Replicas) have no answer yet.
     pub(crate) open_waits: u8,
-    /// Commands that were sent as one. The next answers to [`Joined`](NodeRequest::Joined) are for them, in this order.
-    pub(crate) joined: VecDeque<CommandId>,
+    /// Commands that were sent as one. The next answers to [`Coalesced`](NodeRequest::Coalesced) are for them, in this order.
+    pub(crate) coalesced: VecDeque<CommandId>,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
@@ -141,7 +141,7 @@ impl Link {
             phase: LinkPhase::Waiting,
             granted: VecDeque::new(),
             open_waits: 0,
-            joined: VecDeque::new(),
+            coalesced: VecDeque::new(),
             next_login: None,
             credentials_change: false,
             last_accepted: None,

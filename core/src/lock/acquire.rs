@@ -41,7 +41,7 @@ use super::history::History;
 use super::lease::Lease;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
-use super::round::{Contest, Round, RoundAnswer, Vote};
+use super::round::{Rivalry, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
@@ -76,7 +76,7 @@ pub(crate) struct Acquisition {
     /// For a lock of several keys: the key queues that pass their messages to it.
     pub(crate) subscriptions: Vec<Id>,
     /// Nodes that report every release of its keys to this client.
-    pub(crate) pushed_by: NodeSet,
+    pub(crate) subscribed_on: NodeSet,
     /// Boxed, because most locks are free at once and need none.
     pub(super) history: Option<Box<History>>,
 }
@@ -87,7 +87,7 @@ pub(crate) enum State {
     Acquiring(Round),
     /// Waits for the first round, or for the next one.
     BackingOff(RetryPlan),
-    /// Another lock of this client wants or holds the key. This is the place in the queue behind it.
+    /// Another lock of this client wants or holds the key. This is the position in the queue behind it.
     Queued(u64),
 }
 
@@ -119,8 +119,8 @@ pub(crate) struct RetryPlan {
     pub(super) held_on: NodeSet,
     /// A node has named this waiter as the next one in its queue.
     pub(super) our_turn: bool,
-    /// The nodes are busy, or are connecting. The round starts when they have room, and at `at` the lock gives up.
-    pub(super) no_room: bool,
+    /// The nodes are busy, or are connecting. The round starts when they have capacity, and at `at` the lock gives up.
+    pub(super) no_capacity: bool,
 }
 
 impl RetryPlan {
@@ -131,13 +131,13 @@ impl RetryPlan {
             no_quorum: false,
             held_on: NodeSet::EMPTY,
             our_turn: false,
-            no_room: false,
+            no_capacity: false,
         }
     }
 
     /// Whether the lock waits for a latch; see [`Acquisition::sleep`].
     pub(super) fn is_asleep(&self) -> bool {
-        self.at == Instant::NEVER && !self.no_room
+        self.at == Instant::NEVER && !self.no_capacity
     }
 }
 
@@ -160,7 +160,7 @@ impl Acquisition {
             state: State::BackingOff(RetryPlan::at(cx.now)),
             attempt: 0,
             subscriptions: Vec::new(),
-            pushed_by: NodeSet::EMPTY,
+            subscribed_on: NodeSet::EMPTY,
             history,
         }
     }
@@ -191,8 +191,8 @@ impl Acquisition {
     /// When the acquisition has to act if no answer comes.
     pub(crate) fn next_deadline(&self) -> Instant {
         let own = match &self.state {
-            State::Acquiring(Round { ends, contest, .. }) => {
-                contest.patience_ends.min(contest.ask_again_at).min(*ends)
+            State::Acquiring(Round { ends, rivalry, .. }) => {
+                rivalry.patience_ends.min(rivalry.ask_again_at).min(*ends)
             }
             State::BackingOff(plan) => plan.at,
             State::Queued(_) => Instant::NEVER,
@@ -202,7 +202,7 @@ impl Acquisition {
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
         let is_past_deadline = self.request.wait.deadline() <= cx.now;
-        if self.repeat_waits_for_room() {
+        if self.repeat_waits_for_capacity() {
             // the lock fails because the nodes are busy, and not because of its last token
             self.history_mut().last_round = None;
         }
@@ -211,7 +211,7 @@ impl Acquisition {
             // a sleeper waits for another lock, so its own last round is out of date
             State::BackingOff(plan) if plan.is_asleep() => Next::FailQueued(None),
             State::BackingOff(_) if is_past_deadline => self.fail_between_rounds(cx, None),
-            State::BackingOff(plan) if plan.no_room => {
+            State::BackingOff(plan) if plan.no_capacity => {
                 Next::FailQueued(Some(AcquireFailure::Unreachable))
             }
             State::BackingOff(_) => self.start_round(cx),
@@ -240,7 +240,7 @@ impl Acquisition {
 
     /// Asks every node that can vote, all at the same time.
     ///
-    /// If the nodes are busy, the lock first waits for room. Otherwise each node would refuse the commands of other locks, and the
+    /// If the nodes are busy, the lock first waits for capacity. Otherwise each node would refuse the commands of other locks, and the
     /// nodes would spend their time on rounds that can't win.
     pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
@@ -254,9 +254,9 @@ impl Acquisition {
         // a repeated round goes before later requests, and keeps the lead of its token
         let history = self.history();
         let repeated = history.last_round.as_ref().filter(|_| history.repeats > 0);
-        let began = repeated.map_or(cx.now, |round| round.contest.began);
-        if !cx.room()(group) {
-            // a repeated round ranks by the arrival of its request, because its first round may have waited for room too
+        let began = repeated.map_or(cx.now, |round| round.rivalry.began);
+        if !cx.capacity()(group) {
+            // a repeated round ranks by the arrival of its request, because its first round may have waited for capacity too
             let rank = repeated.map_or(cx.now, |_| self.received);
             cx.waiting_rounds.wait(self.id.index(), group, rank);
             let gives_up_at = match self.request.wait {
@@ -264,7 +264,7 @@ impl Acquisition {
                 Wait::Forever | Wait::Until(_) => self.request.wait.deadline(),
             };
             self.state = State::BackingOff(RetryPlan {
-                no_room: true,
+                no_capacity: true,
                 ..RetryPlan::at(gives_up_at)
             });
             return Next::Stay;
@@ -272,13 +272,17 @@ impl Acquisition {
         if self.request.adopts.is_some() {
             // an adoption can't keep its votes for the next round, so it also waits for nodes that were late before
             cx.nodes.late = NodeSet::EMPTY;
-            cx.nodes.silent = NodeSet::EMPTY;
+            cx.nodes.missed_round = NodeSet::EMPTY;
         }
-        self.open_round(cx, ends, Contest::of(began), None)
+        self.open_round(cx, ends, Rivalry::of(began), None)
     }
 
-    /// Takes the lock over from another lock of this client, which ends with this release.
-    pub(crate) fn take_over(&mut self, cx: &mut Context, mut release: PendingRelease) -> Next {
+    /// Starts a round that gets the key from another lock of this client, which ends with this release.
+    pub(crate) fn receive_handover(
+        &mut self,
+        cx: &mut Context,
+        mut release: PendingRelease,
+    ) -> Next {
         if self.request.keys.are_several() {
             cx.start_release(release);
             return self.start_round(cx);
@@ -289,7 +293,7 @@ impl Acquisition {
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
         let ends = cx.round_end(self.request.ttl);
-        self.open_round(cx, ends, Contest::of(cx.now), Some(release))
+        self.open_round(cx, ends, Rivalry::of(cx.now), Some(release))
     }
 
     /// Draws the owner and the token of a new round, and sends its commands. With a `release`, the round is a handover.
@@ -297,7 +301,7 @@ impl Acquisition {
         &mut self,
         cx: &mut Context,
         ends: Instant,
-        contest: Contest,
+        rivalry: Rivalry,
         release: Option<PendingRelease>,
     ) -> Next {
         let release = release.map(|release| cx.add_release(release));
@@ -307,7 +311,7 @@ impl Acquisition {
         let group = cx.group(keys, granting);
         let (mut lead, mut seen) = (Duration::ZERO, None);
         if let Some(history) = &mut self.history {
-            lead = history.token_lead(cx, contest);
+            lead = history.token_lead(cx, rivalry);
             history.counters.prepare_catch_up(cx, group);
             seen = history.counters.highest();
         }
@@ -318,21 +322,21 @@ impl Acquisition {
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);
-        round.contest = contest;
+        round.rivalry = rivalry;
         if round.decision() == Decision::Lost {
             // a quorum is impossible, and asking the other nodes would only leave keys there
             round.failed = round.failed.union(round.asked);
             round.asked = NodeSet::EMPTY;
         } else if round.asked.len() < group.needed {
-            cx.early_rounds += 1;
+            cx.rounds_before_connect += 1;
         }
         let asked = round.asked;
         self.attempt += 1;
         self.state = State::Acquiring(round);
         match release {
             None => {
-                let plain = self.ask_plainly(cx, asked);
-                self.ask(cx, asked.difference(plain), false);
+                let scriptless = self.ask_without_script(cx, asked);
+                self.ask(cx, asked.difference(scriptless), false);
             }
             Some(release) => {
                 let handed_over = self.hand_over(cx, release, asked);
@@ -403,9 +407,9 @@ impl Acquisition {
     ///
     /// This is for the first round only, and only if no other client has been seen that wants the lock. With plain commands, two
     /// clients might outbid each other without end.
-    fn ask_plainly(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
+    fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
-        let is_first = self.attempt == 1 && self.pushed_by.is_empty();
+        let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
         let State::Acquiring(round) = &mut self.state else {
             return NodeSet::EMPTY;
         };
@@ -417,7 +421,7 @@ impl Acquisition {
         }
         let claim = round.claim(ttl, None);
         let to = cx.nodes.without_script(cx.now, asked, claim.token);
-        round.plain = to;
+        round.scriptless = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
         let command = |to, instruction| {
             Command::new(
@@ -432,7 +436,7 @@ impl Acquisition {
         }
         cx.send(command(to, Instruction::Set(claim)));
         if claim.token.is_some() {
-            cx.send(command(to, Instruction::Count(claim)));
+            cx.send(command(to, Instruction::RaiseCounter(claim)));
         }
         to
     }
@@ -445,7 +449,7 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         let answer = match answer {
-            RoundAnswer::Count(answer) | RoundAnswer::Set(answer) => answer,
+            RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
             RoundAnswer::Script(answer) => return self.on_vote(cx, (node, attempt), answer),
         };
         let has_failed = matches!(answer, Ok(false) | Err(CommandError::Refused(_)));
@@ -524,7 +528,7 @@ impl Acquisition {
                     return Next::Stay;
                 }
                 self.vote(cx, node, answer);
-                self.on_late_refusal(cx, node)
+                self.on_refusal_after_round(cx, node)
             }
             // the answer is for an earlier round, whose release will undo any grant
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
@@ -549,16 +553,16 @@ impl Acquisition {
             Ok(AcquireReply::Granted) => return Vote::Granted,
             Ok(AcquireReply::DeadlinePassed) => (Vote::Declined, Problem::DeadlinePassed),
             Ok(AcquireReply::HeldByOther(None)) if self.request.adopts.is_some() => {
-                (Vote::Refused, Problem::NothingToAdopt)
+                (Vote::Contended, Problem::NothingToAdopt)
             }
             Ok(AcquireReply::HeldByOther(left)) => {
                 if let Some(left) = left {
                     self.note_owner(cx, node, left);
                 }
-                (Vote::Refused, Problem::Held(left))
+                (Vote::Contended, Problem::Held(left))
             }
             Ok(AcquireReply::NotArmed) => return Vote::Declined,
-            Ok(AcquireReply::NotNext(left)) => (Vote::Refused, Problem::NotNext(left)),
+            Ok(AcquireReply::NotNext(left)) => (Vote::Contended, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
             Ok(AcquireReply::TokenTooLow(counter)) => {
                 let open = match self.state {
@@ -604,11 +608,11 @@ impl Acquisition {
         };
         let is_outdated = round.freed.contains(node);
         if let State::Acquiring(round) = &mut self.state
-            && round.contest.is_rival(cx.now, left, lease)
+            && round.rivalry.is_rival(cx.now, left, lease)
         {
-            round.contest.rivals.insert(node);
+            round.rivalry.rivals.insert(node);
         }
-        if !is_outdated && self.request.adopts.is_none() && self.pushed_by.contains(node) {
+        if !is_outdated && self.request.adopts.is_none() && self.subscribed_on.contains(node) {
             self.history_mut().former_owner.on_held(cx.now, node, left);
         }
     }
@@ -626,7 +630,7 @@ impl Acquisition {
         let State::Acquiring(round) = &self.state else {
             return Next::Stay;
         };
-        if !round.refused.is_empty()
+        if !round.contended.is_empty()
             && let late = split_vote::late_nodes(cx, &self.request, self.history(), round)
             && let Some(step) = split_vote::next_step(round, late)
         {
@@ -649,7 +653,7 @@ impl Acquisition {
         };
         // fair queues decide which of their waiters goes on, and a lock is adopted in a single round
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
-        let may_keep = round.contest.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
+        let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
             SplitStep::KeepVotes if may_keep => {
                 round.keep_votes(cx.now, cx.config.timing.retry.first);
@@ -694,7 +698,7 @@ impl Acquisition {
         // keeps the votes, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
         if let State::Acquiring(round) = &mut self.state {
-            round.contest.ask_again_at(at.min(half));
+            round.rivalry.ask_again_at(at.min(half));
         }
         Next::Stay
     }
@@ -741,7 +745,7 @@ impl Acquisition {
             history.repeats += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
             if in_time && history.repeats <= MOST_REPEATS {
-                // the lock was free, so the new round follows as soon as the nodes have room
+                // the lock was free, so the new round follows as soon as the nodes have capacity
                 history.note_round(cx, round);
                 return self.ask_nodes_until(cx, round.ends);
             }
@@ -759,7 +763,7 @@ impl Acquisition {
         history.slow = NodeSet::EMPTY;
         history.note_round(cx, round);
         // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
-        let can_wait_for_message = !round.refused.is_empty() && adoption.is_none();
+        let can_wait_for_message = !round.contended.is_empty() && adoption.is_none();
         if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
             self.back_off(cx, reason)
         } else {
@@ -772,13 +776,13 @@ impl Acquisition {
             return Next::Stay;
         };
         if !is_past_deadline && cx.now < round.ends {
-            if round.contest.asks_again(cx.now) {
+            if round.rivalry.asks_again(cx.now) {
                 let round = *round;
                 return self.ask_again(cx, round);
             }
             // nodes without an answer are late
-            cx.nodes.late = cx.nodes.late.union(round.open());
-            round.contest.patience_ends = Instant::NEVER;
+            cx.nodes.late = cx.nodes.late.union(round.pending());
+            round.rivalry.patience_ends = Instant::NEVER;
             return self.decide(cx);
         }
         let (open, mut round) = (*round, *round);
@@ -805,7 +809,7 @@ impl Acquisition {
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
         let without = round.held_on().union(cx.nodes.late_at(cx.now));
         let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
-        if round.contest.keeps_votes() && is_freed {
+        if round.rivalry.keeps_votes() && is_freed {
             self.ask_again(cx, round)
         } else {
             Next::Stay
@@ -818,25 +822,25 @@ impl Acquisition {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
         };
-        let (ends, contest) = if round.decision() == Decision::Won {
+        let (ends, rivalry) = if round.decision() == Decision::Won {
             // The round has won, but the former owner must first notice its deleted key. Start afresh, to have a whole lease
             // afterwards.
-            (cx.round_end(self.request.ttl), Contest::of(cx.now))
+            (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
         } else {
-            // all rounds of a contest have the deadline of the first one
-            (round.ends, round.contest.next())
+            // rounds that keep votes have the deadline of the first one
+            (round.ends, round.rivalry.next())
         };
         round.expire();
         let token = round.token.map(FencingToken::get);
         let history = self.history_mut();
         history.counters.raise(token);
         history.note_round(cx, round);
-        self.open_round(cx, ends, contest, Some(release))
+        self.open_round(cx, ends, rivalry, Some(release))
     }
 
     /// These nodes vote again, because their clocks only seemed wrong. An open round starts afresh: it may have ignored their
     /// grants, or taken its token from a wrong clock.
-    pub(crate) fn on_clocks_cleared(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
+    pub(crate) fn on_skew_refuted(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
         if let State::Acquiring(round) = self.state
             && !round.group.voters.intersection(nodes).is_empty()
             && round.decision() != Decision::Won
@@ -959,7 +963,7 @@ fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
     let lacks_voters = !group.suffices_with(others) && group.suffices_with(others.union(suspects));
     // the nodes that have refused may be the ones with wrong clocks, where keys outlive their leases
     let may_be_outvoted =
-        group.suffices_with(suspects.union(round.awaited).difference(round.refused));
+        group.suffices_with(suspects.union(round.awaited).difference(round.contended));
     lacks_voters || may_be_outvoted
 }
 
@@ -979,7 +983,7 @@ impl Acquisition {
             State::Acquiring(round) if round.decision() == Decision::Lost => {
                 return self.decide(cx);
             }
-            State::BackingOff(plan) if plan.no_room => {
+            State::BackingOff(plan) if plan.no_capacity => {
                 cx.waiting_rounds.regroup(self.id.index(), group);
             }
             State::BackingOff(plan) if plan.no_quorum => {

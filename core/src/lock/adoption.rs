@@ -42,7 +42,7 @@ impl Adoption {
         let is_overtaken = |release: &PendingRelease| {
             let next_owner = release.next_owner.as_ref();
             let gives_back = next_owner.is_some_and(|it| it.owner == self.from);
-            let nodes = release.unconfirmed().intersection(round.refused);
+            let nodes = release.unconfirmed().intersection(round.contended);
             let is_open = cx.topology.is_cluster() || !nodes.is_empty();
             gives_back && is_open && release.owner != round.owner
         };
@@ -53,9 +53,9 @@ impl Adoption {
 
 /// Whether a lost round stays open. Its further answers show whether the lock was adopted before, or only too few nodes can be reached.
 pub(super) const fn needs_more_answers(round: &Round) -> bool {
-    let may_refuse = round.refused.union(round.open());
+    let may_refuse = round.contended.union(round.pending());
     round.granted.is_empty()
-        && round.group.suffices_without(round.refused)
+        && round.group.suffices_without(round.contended)
         && !round.group.suffices_without(may_refuse)
 }
 

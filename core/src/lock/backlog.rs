@@ -33,10 +33,10 @@ impl Backlog {
         }
     }
 
-    /// Takes the first lock of a group that has room.
-    pub(crate) fn next(&mut self, has_room: impl Fn(Group) -> bool) -> Option<usize> {
+    /// Takes the first lock of a group that has capacity.
+    pub(crate) fn next(&mut self, has_capacity: impl Fn(Group) -> bool) -> Option<usize> {
         self.0.retain(|(_, queue)| queue.next().is_some());
-        let (_, queue) = self.0.iter_mut().find(|(group, _)| has_room(*group))?;
+        let (_, queue) = self.0.iter_mut().find(|(group, _)| has_capacity(*group))?;
         queue.pop_due(Instant::NEVER)
     }
 
@@ -92,7 +92,7 @@ impl Renewals {
     }
 
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.
-    pub(crate) fn have_room(&self, group: Group, locks: usize) -> bool {
+    pub(crate) fn have_capacity(&self, group: Group, locks: usize) -> bool {
         let most = LEAST_RENEWALS.max(locks / LOCKS_PER_RENEWAL);
         let is_full = |node: &NodeId| self.open_on(*node) >= most;
         group.suffices_without(group.voters.iter().filter(is_full).collect())
@@ -130,24 +130,27 @@ mod tests {
             let voter = Group::new(NodeSet::from_iter([node(index)]), 1);
             backlog.wait(index, voter, Instant::ORIGIN);
         }
-        let has_room = |group: Group| group.voters.contains(node(1));
-        assert_eq!([(); 2].map(|()| backlog.next(has_room)), [Some(1), None]);
+        let has_capacity = |group: Group| group.voters.contains(node(1));
+        assert_eq!(
+            [(); 2].map(|()| backlog.next(has_capacity)),
+            [Some(1), None]
+        );
     }
 
     #[test]
-    fn there_is_room_while_a_quorum_answers() {
+    fn there_is_capacity_while_a_quorum_answers() {
         let group = Group::new(NodeSet::first(3), 2);
         let mut renewals = Renewals::default();
         for _ in 0..LEAST_RENEWALS {
-            assert!(renewals.have_room(group, 1));
+            assert!(renewals.have_capacity(group, 1));
             renewals.sent(NodeSet::first(2));
         }
-        assert!(!renewals.have_room(group, LEAST_RENEWALS * LOCKS_PER_RENEWAL));
+        assert!(!renewals.have_capacity(group, LEAST_RENEWALS * LOCKS_PER_RENEWAL));
         assert!(
-            renewals.have_room(group, (LEAST_RENEWALS + 1) * LOCKS_PER_RENEWAL),
+            renewals.have_capacity(group, (LEAST_RENEWALS + 1) * LOCKS_PER_RENEWAL),
             "more locks"
         );
         renewals.answered(node(1));
-        assert!(renewals.have_room(group, 1), "node 0 alone is full");
+        assert!(renewals.have_capacity(group, 1), "node 0 alone is full");
     }
 }

@@ -50,10 +50,10 @@ pub(crate) struct Context {
     pub(crate) renewals: Renewals,
     /// Nodes with many unanswered commands; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
-    /// Locks whose next round waits for room, oldest first. A repeated round ranks by the arrival of its request.
+    /// Locks whose next round waits for capacity, oldest first. A repeated round ranks by the arrival of its request.
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
-    pub(crate) early_rounds: usize,
+    pub(crate) rounds_before_connect: usize,
     /// When a node last joined an open round that had asked too few nodes for a quorum.
     pub(crate) joined_at: Instant,
     pub(crate) commands: VecDeque<Command>,
@@ -95,7 +95,7 @@ impl Context {
             renewals: Renewals::default(),
             busy: NodeSet::EMPTY,
             waiting_rounds: Backlog::default(),
-            early_rounds: 0,
+            rounds_before_connect: 0,
             joined_at: Instant::ORIGIN,
             commands: VecDeque::new(),
             events: VecDeque::new(),
@@ -120,15 +120,15 @@ impl Context {
         self.last_us
     }
 
-    /// The owner of this client with this counter.
-    pub(crate) fn owner(&self, counter: u64) -> Owner {
-        Owner::new(self.config.client_id, counter)
+    /// The owner of this client with this number.
+    pub(crate) fn owner(&self, number: u64) -> Owner {
+        Owner::new(self.config.client_id, number)
     }
 
     /// Notes how long a decided round took, and which nodes were silent.
     pub(crate) fn learn_from(&mut self, round: &Round) {
         self.nodes
-            .note_silence(self.now, round.open().intersection(round.asked));
+            .note_missed_round(self.now, round.pending().intersection(round.asked));
         self.round_took = self.now.duration_since(round.started.max(self.joined_at));
     }
 
@@ -204,13 +204,13 @@ impl Context {
         self.renewals.open_on(node).min(self.batch())
     }
 
-    /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has room, because
+    /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has capacity, because
     /// its rounds end at once, or wait for nodes that are connecting. Only a batch of rounds may wait for these nodes, because a new
     /// connection gets all their commands at the same time.
-    pub(crate) fn room(&self) -> impl Fn(Group) -> bool + use<> {
+    pub(crate) fn capacity(&self) -> impl Fn(Group) -> bool + use<> {
         let (granting, busy) = (self.nodes.granting, self.busy);
         let may_send = self.commands.len() < self.batch();
-        let counted = if self.early_rounds < self.batch() {
+        let counted = if self.rounds_before_connect < self.batch() {
             granting
         } else {
             granting.union(self.nodes.awaited)

@@ -45,7 +45,7 @@ impl Acquisition {
         }
         // the nodes that have not refused may still have the detached lock, and they are a quorum
         let may_adopt =
-            self.request.adopts.is_some() && round.group.suffices_without(round.refused);
+            self.request.adopts.is_some() && round.group.suffices_without(round.contended);
         may_adopt.then(|| self.problems(cx, round))
     }
 
@@ -61,12 +61,12 @@ impl Acquisition {
         };
         let rejected = round.failed.iter().filter(rejects).collect();
         let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|refusal| round.refused.contains(refusal.node));
+        let refusals = refusals.filter(|refusal| round.contended.contains(refusal.node));
         let ends = refusals.filter_map(|refusal| refusal.problem.refuses_until(refusal.at));
         let mut leases: Vec<Instant> = ends.collect();
         let group = round.group;
-        let open = group.voters.difference(round.refused.union(round.failed));
-        let free_at = quorum_free_at(open.len(), group.needed, &mut leases);
+        let available = group.voters.difference(round.contended.union(round.failed));
+        let free_at = quorum_free_at(available.len(), group.needed, &mut leases);
         round.failure(rejected, free_at.map(|at| at.duration_since(cx.now)))
     }
 
@@ -87,7 +87,7 @@ impl Acquisition {
             let deleted = |node| (node, Problem::KeyDeleted);
             return round.granted.iter().map(deleted).collect();
         }
-        let without = round.refused.union(round.failed).iter();
+        let without = round.contended.union(round.failed).iter();
         let problem = |node| {
             // The node may vote again by now. An error of its server explains more than the outage that has followed.
             let history = self.history();
@@ -109,8 +109,8 @@ impl Acquisition {
     ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {
         let round = match &self.state {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
-            // a repeated round waits for room, so its last token is not the obstacle
-            State::BackingOff(_) if self.repeat_waits_for_room() => None,
+            // a repeated round waits for capacity, so its last token is not the obstacle
+            State::BackingOff(_) if self.repeat_waits_for_capacity() => None,
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
         let group = cx.group(&self.request.keys, cx.nodes.granting);
@@ -124,10 +124,10 @@ impl Acquisition {
         }
         let busy = if !has_quorum {
             NodeSet::EMPTY
-        } else if self.waits_for_room()
+        } else if self.waits_for_capacity()
             && group.suffices_with(cx.nodes.granting.difference(cx.busy))
         {
-            // there is room now, but it came too late for a round
+            // there is capacity now, but it came too late for a round
             group.voters
         } else {
             cx.busy

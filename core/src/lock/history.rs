@@ -7,7 +7,7 @@ use super::contention::Contention;
 use super::context::Context;
 use super::counters::Counters;
 use super::deleted_key::FormerOwner;
-use super::round::{Contest, Round};
+use super::round::{Rivalry, Round};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
@@ -64,19 +64,19 @@ impl History {
             && self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
         round.needs_higher_token()
             || was_too_high && self.counters.lower(cx, round.token)
-            || self.has_lacked_room(cx, round)
+            || self.has_lacked_capacity(cx, round)
     }
 
     /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
-    /// room, but the room may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
-    fn has_lacked_room(&self, cx: &Context, round: &Round) -> bool {
+    /// capacity, but that may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
+    fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
         let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let full = self.refusers(round, is_full).union(cx.busy);
-        let with_room = cx.nodes.granting.difference(full);
-        let willing = with_room.difference(self.refusers(round, |_| true));
-        // If the nodes with room are a quorum, a new round starts at once. Those that have refused would then refuse again.
+        let with_capacity = cx.nodes.granting.difference(full);
+        let willing = with_capacity.difference(self.refusers(round, |_| true));
+        // If the nodes with capacity are a quorum, a new round starts at once. Those that have refused would then refuse again.
         let is_in_vain =
-            round.group.suffices_with(with_room) && !round.group.suffices_with(willing);
+            round.group.suffices_with(with_capacity) && !round.group.suffices_with(willing);
         round.held_on().is_empty() && self.is_lost_only_by(round, is_full) && !is_in_vain
     }
 
@@ -100,13 +100,13 @@ impl History {
 
     /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
-    pub(super) fn token_lead(&self, cx: &Context, contest: Contest) -> Duration {
+    pub(super) fn token_lead(&self, cx: &Context, rivalry: Rivalry) -> Duration {
         if self.repeats == 0 || self.counters.highest().is_none() || self.has_met_own_token() {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ
         let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
-        cx.now.duration_since(contest.began).min(most)
+        cx.now.duration_since(rivalry.began).min(most)
     }
 
     /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
@@ -115,7 +115,8 @@ impl History {
     /// could cause several new ones, without end.
     fn has_met_own_token(&self) -> bool {
         self.last_round.as_ref().is_some_and(|round| {
-            !round.plain.is_empty() && round.token.map(FencingToken::get) == self.counters.highest()
+            !round.scriptless.is_empty()
+                && round.token.map(FencingToken::get) == self.counters.highest()
         })
     }
 }

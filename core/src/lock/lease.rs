@@ -38,7 +38,7 @@ pub(crate) struct Lease {
     pub(crate) is_held: bool,
     /// The number of rounds and renewals. Answers to earlier attempts decide nothing.
     attempt: u32,
-    /// The [counter](Owner::counter) of our owner.
+    /// The [number](Owner::number) of our owner.
     owner: u64,
     /// When a node may still execute the acquire, or a repair.
     window: AcquireWindow,
@@ -246,7 +246,7 @@ impl Lease {
             wanted: ttl,
             is_held: true,
             attempt: won_in,
-            owner: round.owner.counter(),
+            owner: round.owner.number(),
             window: cx.window(round.started, round.ends),
             won_in,
             valid_until: validity.until,
@@ -271,7 +271,7 @@ impl Lease {
         // a node that was in quarantine, or has refused the token, may accept a repair
         let busy = cx.busy.intersection(cx.nodes.granting);
         let repairable = cx.nodes.responsive.difference(busy);
-        if !round.refused.is_empty() || !missing.intersection(repairable).is_empty() {
+        if !round.contended.is_empty() || !missing.intersection(repairable).is_empty() {
             lease.renew_early(cx);
         } else if !round.failed.intersection(cx.busy).is_empty() {
             // these nodes were left out, and get the key after a renewal
@@ -306,7 +306,7 @@ impl Lease {
     }
 
     /// A node has answered an acquire after the lock was granted. That still shows whether the node has our key.
-    pub(crate) fn on_late_answer(
+    pub(crate) fn on_answer_after_grant(
         &mut self,
         cx: &Context,
         (node, attempt): (NodeId, u32),
@@ -321,11 +321,11 @@ impl Lease {
             // a script is on its way to this node, and only its answer counts
             _ if self.upkeep.asked_again.contains(node) => return,
             // `SET` may have been sent all the same
-            RoundAnswer::Count(Err(CommandError::NotSent(_))) => return,
+            RoundAnswer::RaiseCounter(Err(CommandError::NotSent(_))) => return,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
             // another owner has the lock there, as the answer to `SET` has shown
-            RoundAnswer::Count(_) if self.upkeep.missing.contains(node) => return,
-            RoundAnswer::Count(answer) | RoundAnswer::Set(answer) => {
+            RoundAnswer::RaiseCounter(_) if self.upkeep.missing.contains(node) => return,
+            RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => {
                 answer.map(|_| AcquireReply::Granted)
             }
         };
@@ -464,23 +464,23 @@ impl Lease {
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, locks: usize) {
         self.expire(cx);
         if self.is_held {
-            self.renew_in_turn(cx, locks);
+            self.renew_or_queue(cx, locks);
         }
     }
 
-    /// Renews the lease and returns true, if the nodes have room for another renewal. Otherwise the lease waits, and each answer
+    /// Renews the lease and returns true, if the nodes have capacity for another renewal. Otherwise the lease waits, and each answer
     /// lets the most urgent lease go on. `locks` is the number of locks in the client.
-    pub(crate) fn renew_in_turn(&mut self, cx: &mut Context, locks: usize) -> bool {
+    pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) -> bool {
         let group = cx.group(&self.keys, cx.nodes.connected);
-        let has_room = cx.renewals.have_room(group, locks);
-        if has_room {
+        let has_capacity = cx.renewals.have_capacity(group, locks);
+        if has_capacity {
             self.renew_or_retry(cx);
         } else {
             self.renew_at = Instant::NEVER;
             let waiting = &mut cx.renewals.waiting;
             waiting.wait(self.id.index(), group, self.lost_at);
         }
-        has_room
+        has_capacity
     }
 
     /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of

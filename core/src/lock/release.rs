@@ -57,9 +57,9 @@ pub(crate) struct PendingRelease {
     /// Nodes that get the release again after a pause.
     retrying: NodeSet,
     /// Nodes whose answer to an earlier release was lost, or was an unknown error. That release may have deleted the key.
-    repeated: NodeSet,
+    in_doubt: NodeSet,
     /// Nodes that may still execute an acquire from an earlier connection, perhaps after the release.
-    early: NodeSet,
+    may_overtake: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
     reloaded: NodeSet,
     /// Redirects between the nodes of a cluster.
@@ -112,8 +112,8 @@ impl PendingRelease {
             pending: NodeSet::EMPTY,
             unsent: asked,
             retrying: NodeSet::EMPTY,
-            repeated: NodeSet::EMPTY,
-            early: NodeSet::EMPTY,
+            in_doubt: NodeSet::EMPTY,
+            may_overtake: NodeSet::EMPTY,
             reloaded: NodeSet::EMPTY,
             redirects: Redirects::NONE,
             released: NodeSet::EMPTY,
@@ -152,10 +152,10 @@ impl PendingRelease {
     /// Returns those of `nodes` that have not been sent the release yet, and notes that they get it now.
     pub(crate) fn note_sent(&mut self, now: Instant, nodes: NodeSet) -> NodeSet {
         let to = self.unsent.intersection(nodes);
-        self.early = if now < self.window.until {
-            self.early.union(to)
+        self.may_overtake = if now < self.window.until {
+            self.may_overtake.union(to)
         } else {
-            self.early.difference(to)
+            self.may_overtake.difference(to)
         };
         self.unsent = self.unsent.difference(to);
         self.retrying = self.retrying.difference(to);
@@ -207,7 +207,7 @@ impl PendingRelease {
         mut reply: ReleaseReply,
     ) {
         if let Some(next) = &mut self.next_owner {
-            if self.repeated.contains(node) {
+            if self.in_doubt.contains(node) {
                 // our earlier attempt may already have given the key to the next owner
                 reply = ReleaseReply::Released;
             }
@@ -218,7 +218,7 @@ impl PendingRelease {
         self.count(node, reply);
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
         // until its deadline. We know when the release was sent, but not when the node has executed it.
-        if self.early.contains(node) && nodes.may_execute_late(node, self.window.from) {
+        if self.may_overtake.contains(node) && nodes.may_execute_stale(node, self.window.from) {
             self.retry(node, self.window.until);
         }
     }
@@ -240,7 +240,7 @@ impl PendingRelease {
             HandoverResult::KeyStays => _ = self.unsent.insert(node),
             HandoverResult::Unreplicated => {
                 if replies.0 == ReleaseReply::Released {
-                    self.repeated.insert(node);
+                    self.in_doubt.insert(node);
                 }
                 self.pause(node, now);
             }
@@ -259,12 +259,12 @@ impl PendingRelease {
     ) -> bool {
         self.pending.remove(node);
         if error.server().is_some_and(ServerError::is_unknown) {
-            self.repeated.insert(node);
+            self.in_doubt.insert(node);
         }
         match error {
             CommandError::ConnectionLost => {
                 self.reloaded.remove(node);
-                self.repeated.insert(node);
+                self.in_doubt.insert(node);
                 self.unsent.insert(node);
             }
             CommandError::NotSent(_) => {
@@ -317,7 +317,7 @@ impl PendingRelease {
     ) {
         self.pending.remove(node);
         if error.is_unknown() {
-            self.repeated.insert(node);
+            self.in_doubt.insert(node);
         }
         if let Some(next) = &mut self.next_owner {
             match error.kind() {
@@ -436,8 +436,8 @@ impl PendingRelease {
         if !self.held.is_empty() {
             self.held = nodes;
         }
-        if !self.repeated.is_empty() {
-            self.repeated = nodes;
+        if !self.in_doubt.is_empty() {
+            self.in_doubt = nodes;
         }
         if let Some(next) = &mut self.next_owner {
             next.retarget(nodes);
@@ -498,7 +498,7 @@ impl PendingRelease {
         let lost_before = self
             .held_by_other
             .union(self.missing)
-            .difference(self.repeated);
+            .difference(self.in_doubt);
         let had_key = self.asked.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let next = self.next_owner.as_ref();
@@ -651,7 +651,7 @@ mod tests {
     #[test]
     fn a_repeat_that_finds_nothing_confirms() {
         let mut release = release(3, false);
-        release.repeated = NodeSet::first(3);
+        release.in_doubt = NodeSet::first(3);
         answer(&mut release, "ggg");
         assert_eq!(
             release.verdict(Instant::ORIGIN).unwrap().verdict,
@@ -668,10 +668,10 @@ mod tests {
         for known in [NodeSet::EMPTY, before] {
             let mut release = release(1, false);
             release.held = known;
-            release.repeated = known;
+            release.in_doubt = known;
             release.retarget(after);
             let expected = if known.is_empty() { known } else { after };
-            assert_eq!((release.held, release.repeated), (expected, expected));
+            assert_eq!((release.held, release.in_doubt), (expected, expected));
             assert_eq!((release.asked, release.unsent), (after, after));
         }
     }

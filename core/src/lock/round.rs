@@ -31,7 +31,7 @@ pub(crate) struct Round {
     pub(crate) asked: NodeSet,
     pub(crate) granted: NodeSet,
     /// Another owner has the lock there, or our token was too low.
-    pub(crate) refused: NodeSet,
+    pub(crate) contended: NodeSet,
     /// Nodes that can't vote, have declined or have timed out, or whose answer was an error or got lost.
     pub(crate) failed: NodeSet,
     /// Nodes that refused because their counter of tokens was not below our token.
@@ -41,7 +41,7 @@ pub(crate) struct Round {
     /// Nodes that answered while they were not voters of this round. If they become voters, they are asked again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
-    pub(crate) plain: NodeSet,
+    pub(crate) scriptless: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_again: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
@@ -51,13 +51,13 @@ pub(crate) struct Round {
     /// When the round is lost if it is still undecided.
     pub(crate) ends: Instant,
     /// What the round knows about other clients that want the lock at the same time.
-    pub(crate) contest: Contest,
+    pub(crate) rivalry: Rivalry,
 }
 
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Contest {
-    /// The start of the first round of this contest. Each later round has repeated the last one or has kept its votes.
+pub(crate) struct Rivalry {
+    /// The start of the first round in a series, in which each later round has repeated the one before it, or has kept its votes.
     pub(crate) began: Instant,
     /// The number of rounds that have kept votes.
     pub(crate) kept: u32,
@@ -69,7 +69,7 @@ pub(crate) struct Contest {
     pub(crate) ask_again_at: Instant,
 }
 
-impl Contest {
+impl Rivalry {
     pub(crate) const fn of(began: Instant) -> Self {
         Self {
             began,
@@ -92,7 +92,7 @@ pub(crate) struct AcquireWindow {
 #[derive(Debug)]
 pub(crate) enum RoundAnswer {
     /// To `ZADD`: whether our token is the highest one.
-    Count(Result<bool, CommandError>),
+    RaiseCounter(Result<bool, CommandError>),
     Script(Result<AcquireReply, CommandError>),
     /// To `SET`: whether the lock was free.
     Set(Result<bool, CommandError>),
@@ -105,7 +105,8 @@ pub(crate) enum Vote {
     Declined,
     Failed,
     Granted,
-    Refused,
+    /// Another owner has the key, or another waiter is ahead.
+    Contended,
     /// The node refuses our token, because its counter is not lower.
     TokenTooLow,
 }
@@ -129,23 +130,23 @@ impl Round {
             awaited: voters.intersection(awaited),
             asked: voters.intersection(granting),
             granted: NodeSet::EMPTY,
-            refused: NodeSet::EMPTY,
+            contended: NodeSet::EMPTY,
             failed: voters.difference(granting).difference(awaited),
             token_too_low: NodeSet::EMPTY,
             freed: NodeSet::EMPTY,
             answered_early: NodeSet::EMPTY,
-            plain: NodeSet::EMPTY,
+            scriptless: NodeSet::EMPTY,
             asked_again: NodeSet::EMPTY,
             reloaded: NodeSet::EMPTY,
             token,
             ends,
-            contest: Contest::of(started),
+            rivalry: Rivalry::of(started),
         }
     }
 
     /// Each round of a client has a higher number than all earlier ones.
     pub(crate) const fn number(&self) -> u64 {
-        self.owner.counter()
+        self.owner.number()
     }
 
     /// What a node is asked for in this round.
@@ -199,47 +200,47 @@ impl Round {
         self.awaited.remove(node);
         match vote {
             // `SET` or an earlier script may have left our key there
-            Vote::Declined if !self.plain.union(self.asked_again).contains(node) => {
+            Vote::Declined if !self.scriptless.union(self.asked_again).contains(node) => {
                 self.asked.remove(node);
                 self.failed.insert(node)
             }
             Vote::Declined | Vote::Failed => self.failed.insert(node),
             Vote::Granted => self.granted.insert(node),
-            Vote::Refused => self.refused.insert(node),
+            Vote::Contended => self.contended.insert(node),
             Vote::TokenTooLow => {
                 self.token_too_low.insert(node);
-                self.refused.insert(node)
+                self.contended.insert(node)
             }
         };
     }
 
     const fn answered(&self) -> NodeSet {
-        self.granted.union(self.refused).union(self.failed)
+        self.granted.union(self.contended).union(self.failed)
     }
 
     pub(crate) const fn decision(&self) -> Decision {
-        let without = self.refused.union(self.failed);
+        let without = self.contended.union(self.failed);
         self.group.decide(self.granted, without)
     }
 
     /// Whether the round was lost only because our token was too low. Then the next round may win with a higher one.
     pub(crate) const fn needs_higher_token(&self) -> bool {
         let others = self
-            .refused
+            .contended
             .difference(self.token_too_low)
             .union(self.failed);
         !self.token_too_low.is_empty() && self.group.suffices_without(others)
     }
 
     /// Nodes that may still answer.
-    pub(crate) const fn open(&self) -> NodeSet {
+    pub(crate) const fn pending(&self) -> NodeSet {
         let expected = self.asked.union(self.awaited).difference(self.answered());
         self.group.voters.intersection(expected)
     }
 
     /// Nodes where another owner seems to have the key.
     pub(crate) const fn held_on(&self) -> NodeSet {
-        self.refused
+        self.contended
             .difference(self.token_too_low)
             .difference(self.freed)
     }
@@ -247,14 +248,14 @@ impl Round {
     /// Nodes that have our key or may still get it. A node that was asked twice may have taken the lock for us before it refused.
     /// If it was first asked by `SET`, that is possible only if it has refused our token.
     pub(crate) const fn may_hold(&self) -> NodeSet {
-        let has_other_owner = self.plain.difference(self.token_too_low);
+        let has_other_owner = self.scriptless.difference(self.token_too_low);
         let taken = self.asked_again.difference(has_other_owner);
-        self.asked.difference(self.refused.difference(taken))
+        self.asked.difference(self.contended.difference(taken))
     }
 
     /// Ends the time of the round: nodes without an answer have failed.
     pub(crate) const fn expire(&mut self) {
-        let answered = self.granted.union(self.refused);
+        let answered = self.granted.union(self.contended);
         self.failed = self.group.voters.difference(answered);
         self.awaited = NodeSet::EMPTY;
     }
@@ -270,7 +271,7 @@ impl Round {
             AcquireFailure::Rejected
         } else if !group.suffices_without(self.failed) {
             AcquireFailure::Unreachable
-        } else if !group.suffices_without(self.refused.union(self.failed)) {
+        } else if !group.suffices_without(self.contended.union(self.failed)) {
             AcquireFailure::Contended { free_in }
         } else {
             AcquireFailure::Deadline
@@ -278,15 +279,15 @@ impl Round {
     }
 }
 
-/// When a quorum could be free: as soon as enough of the `leases` on the refusing nodes have ended. `open` is the number of votes
-/// that need no waiting. `None` if too few of the leases ever end, or if the open votes are enough. Sorts `leases`.
+/// When a quorum could be free: as soon as enough of the `leases` on the refusing nodes have ended. `available` is the number of votes
+/// that need no waiting. `None` if too few of the leases ever end, or if the available votes are enough. Sorts `leases`.
 pub(crate) fn quorum_free_at(
-    open: usize,
+    available: usize,
     needed: usize,
     leases: &mut [Instant],
 ) -> Option<Instant> {
     leases.sort_unstable();
-    let index = needed.checked_sub(open + 1)?;
+    let index = needed.checked_sub(available + 1)?;
     leases
         .get(index)
         .copied()
@@ -316,7 +317,7 @@ mod tests {
             let node = NodeId::new(index).unwrap();
             match letter {
                 'g' => round.count(node, Vote::Granted),
-                'r' => round.count(node, Vote::Refused),
+                'r' => round.count(node, Vote::Contended),
                 'f' => round.count(node, Vote::Failed),
                 'o' => round.count(node, Vote::TokenTooLow),
                 _ => {}
@@ -378,10 +379,10 @@ mod tests {
         let mut round = round("gs");
         assert_eq!(round.group.needed, 2);
         let first = NodeId::new(0).unwrap();
-        round.count(first, Vote::Refused);
+        round.count(first, Vote::Contended);
         round.count(first, Vote::Failed);
         assert_eq!(round.decision(), Decision::Pending);
-        assert!(round.refused.is_empty() && round.failed.is_empty());
+        assert!(round.contended.is_empty() && round.failed.is_empty());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use super::context::Context;
 use super::history::{History, SLOW_NODE};
-use super::round::{Contest, Round};
+use super::round::{Rivalry, Round};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
@@ -41,8 +41,8 @@ pub(crate) enum SplitStep {
     Yield,
 }
 
-impl Contest {
-    /// The contest of the next round, which keeps the votes of this round.
+impl Rivalry {
+    /// What the next round starts with, if it keeps the votes of this round.
     pub(crate) const fn next(self) -> Self {
         Self {
             kept: self.kept + 1,
@@ -84,21 +84,21 @@ impl Contest {
 impl Round {
     /// The first of the nodes that rivals have.
     pub(super) fn first_rival(&self) -> Option<NodeId> {
-        self.contest.rivals.iter().next()
+        self.rivalry.rivals.iter().next()
     }
 
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
-        if self.contest.patience_ends == Instant::NEVER {
+        if self.rivalry.patience_ends == Instant::NEVER {
             let patience = self.took(now, longest) * PATIENCE;
-            self.contest.patience_ends = now + patience.max(SHORTEST);
+            self.rivalry.patience_ends = now + patience.max(SHORTEST);
         }
     }
 
     /// Keeps the votes. Asks the other nodes again when the rivals have had time to yield.
     pub(super) fn keep_votes(&mut self, now: Instant, longest: Duration) {
-        let pause = self.contest.pause(self.took(now, longest), longest);
-        self.contest.ask_again_at(now + pause);
+        let pause = self.rivalry.pause(self.took(now, longest), longest);
+        self.rivalry.ask_again_at(now + pause);
     }
 
     /// How long the answers took, at most `longest`: the round may have begun long before its nodes were connected.
@@ -110,8 +110,8 @@ impl Round {
 /// What to do next in a round that a node has refused, without waiting for `late` nodes. With `None`, the votes decide.
 pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     let group = round.group;
-    let taken = round.refused.difference(round.token_too_low);
-    let rivals = taken.intersection(round.contest.rivals);
+    let taken = round.contended.difference(round.token_too_low);
+    let rivals = taken.intersection(round.rivalry.rivals);
     let held = taken.difference(rivals);
     let is_decided = match round.decision() {
         Decision::Lost => rivals.is_empty() || !group.suffices_without(held.union(round.failed)),
@@ -121,17 +121,17 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     if is_decided {
         return None;
     }
-    let open = round.open();
+    let open = round.pending();
     let (silent, expected) = (open.intersection(late), open.difference(late));
     let first = round.granted.union(rivals).union(expected).iter().next();
     let has_first_node = first.is_some_and(|node| round.granted.contains(node));
-    let answered = round.granted.union(round.refused);
+    let answered = round.granted.union(round.contended);
     if answered.len() < group.needed {
         // No client can win without a further node. So the client that has the first node also waits for late ones.
         let goes_on = round.decision() == Decision::Lost && has_first_node;
         return (!expected.is_empty() || goes_on).then_some(SplitStep::Wait);
     }
-    let can_win = group.suffices_without(round.refused.union(round.failed).union(silent));
+    let can_win = group.suffices_without(round.contended.union(round.failed).union(silent));
     if can_win {
         return Some(SplitStep::Wait);
     }
@@ -154,7 +154,7 @@ pub(super) fn late_nodes(
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
-    let is_patient = is_early && round.contest.rivals.is_empty() && round.freed.is_empty();
+    let is_patient = is_early && round.rivalry.rivals.is_empty() && round.freed.is_empty();
     // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former owner.
     let protects_owner = is_early && history.former_owner.is_unaware(cx.now);
     if protects_owner
@@ -225,10 +225,10 @@ mod tests {
             match letter {
                 'g' => round.count(node, Vote::Granted),
                 'r' => {
-                    round.contest.rivals.insert(node);
-                    round.count(node, Vote::Refused);
+                    round.rivalry.rivals.insert(node);
+                    round.count(node, Vote::Contended);
                 }
-                'h' => round.count(node, Vote::Refused),
+                'h' => round.count(node, Vote::Contended),
                 'o' => round.count(node, Vote::TokenTooLow),
                 'f' => round.count(node, Vote::Failed),
                 'l' => {
@@ -331,10 +331,10 @@ mod tests {
     #[test]
     fn a_rival_began_at_about_our_time() {
         let lease = Duration::from_secs(10);
-        let contest = Contest::of(Instant::ORIGIN);
+        let rivalry = Rivalry::of(Instant::ORIGIN);
         let is_rival = |now_ms, age_ms: u64| {
             let now = Instant::ORIGIN + Duration::from_millis(now_ms);
-            contest.is_rival(now, Duration::from_millis(10_000 - age_ms), lease)
+            rivalry.is_rival(now, Duration::from_millis(10_000 - age_ms), lease)
         };
         assert!(is_rival(0, 0) && is_rival(0, 100) && is_rival(5, 105));
         assert!(!is_rival(0, 101) && !is_rival(5, 106));
@@ -345,11 +345,11 @@ mod tests {
     fn pauses_grow_up_to_a_limit() {
         let ms = Duration::from_millis;
         let pauses = [0, 1, 2, 3, 8].map(|kept| {
-            let contest = Contest {
+            let rivalry = Rivalry {
                 kept,
-                ..Contest::of(Instant::ORIGIN)
+                ..Rivalry::of(Instant::ORIGIN)
             };
-            contest.pause(ms(1), ms(5))
+            rivalry.pause(ms(1), ms(5))
         });
         assert_eq!(pauses, [1, 2, 4, 5, 5].map(ms));
     }

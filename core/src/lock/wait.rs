@@ -30,8 +30,8 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 /// pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
-/// While a rival keeps its votes, the pause after a message is multiplied by this. The message of the first node ends the pause,
-/// unless that node has frozen.
+/// In a [split vote](super::split_vote), the rival with the first node keeps its votes. Meanwhile, the pause after a message is
+/// multiplied by this. The message of the first node ends the pause, unless that node has frozen.
 const DURING_SPLIT_VOTE: u32 = 100;
 
 /// If the first node has sent no message for this long since a waiter expected one, it may be unable to publish. Then each release
@@ -70,7 +70,7 @@ impl Acquisition {
             no_quorum,
             held_on,
             our_turn,
-            no_room: false,
+            no_capacity: false,
         });
         Next::Paused
     }
@@ -83,7 +83,7 @@ impl Acquisition {
         } = reason
         {
             let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
-            if self.is_told_enough(cx, held_on) {
+            if self.can_rely_on_messages(cx, held_on) {
                 // the owner may have a shorter lease than we want
                 let (own, seen) = (self.request.ttl.as_duration(), &self.history().former_owner);
                 let lease = seen.lease().map_or(own, |lease| lease.min(own));
@@ -99,18 +99,18 @@ impl Acquisition {
     }
 
     /// A node has refused after the round was lost. Perhaps the lock knows now how long to wait.
-    pub(super) fn on_late_refusal(&mut self, cx: &mut Context, node: NodeId) -> Next {
+    pub(super) fn on_refusal_after_round(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let last = self.history.as_mut().and_then(|it| it.last_round.as_mut());
         let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
             return Next::Stay;
         };
-        if plan.no_room || last.freed.contains(node) {
+        if plan.no_capacity || last.freed.contains(node) {
             return Next::Stay;
         }
         plan.held_on.insert(node);
         // a round that did not wait for this node counts it as failed
         last.failed.remove(node);
-        last.count(node, Vote::Refused);
+        last.count(node, Vote::Contended);
         let (mut plan, last) = (*plan, *last);
         let may_hold = last.may_hold().difference(plan.held_on);
         // nodes that have failed may still have the detached lock
@@ -123,7 +123,7 @@ impl Acquisition {
             let reason = self.failure(cx, &last);
             return self.fail(cx, &last, reason);
         }
-        if !plan.our_turn && self.is_told_enough(cx, plan.held_on) {
+        if !plan.our_turn && self.can_rely_on_messages(cx, plan.held_on) {
             let reason = self.failure(cx, &last);
             plan.at = cx.now + self.pause(cx, plan.held_on, reason);
             self.state = State::BackingOff(plan);
@@ -142,7 +142,7 @@ impl Acquisition {
         }
         match &mut self.state {
             // a message that arrives before the answer of the node is older than that answer
-            State::Acquiring(round) if round.refused.contains(node) => {
+            State::Acquiring(round) if round.contended.contains(node) => {
                 round.freed.insert(node);
                 let round = *round;
                 return self.ask_if_freed(cx, round);
@@ -182,7 +182,7 @@ impl Acquisition {
         let at = if !self.could_win_without(cx, held_on) {
             if is_fair {
                 soon(cx)
-            } else if self.is_told_enough(cx, held_on.intersection(self.pushed_by)) {
+            } else if self.can_rely_on_messages(cx, held_on.intersection(self.subscribed_on)) {
                 return Next::Stay;
             } else {
                 // a node sends no message if it has no subscription, or if it is late and has no key
@@ -229,7 +229,7 @@ impl Acquisition {
     /// A rival that has the first node keeps its votes, and needs the nodes that the other rivals release. If a crowd asked for
     /// these nodes at once, it would split their votes again, and each release would wake it again.
     fn rounds_to_wait(&mut self, cx: &mut Context, held_on: NodeSet) -> u32 {
-        let will_report = held_on.intersection(self.pushed_by);
+        let will_report = held_on.intersection(self.subscribed_on);
         let history = self.history_mut();
         let rivals = history.contention.wake();
         match history.last_round.and_then(|round| round.first_rival()) {
@@ -264,17 +264,17 @@ impl Acquisition {
     /// Makes sure that the next round starts at `at` or earlier, if the lock is in a pause.
     fn try_again(&mut self, at: Instant) {
         if let State::BackingOff(plan) = &mut self.state
-            && !plan.no_room
+            && !plan.no_capacity
         {
             plan.at = plan.at.min(at);
         }
     }
 
     /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.
-    fn is_told_enough(&self, cx: &Context, held_on: NodeSet) -> bool {
+    fn can_rely_on_messages(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         self.request.adopts.is_none()
-            && group.suffices_with(self.pushed_by)
+            && group.suffices_with(self.subscribed_on)
             && !group.suffices_without(held_on)
     }
 
@@ -286,7 +286,7 @@ impl Acquisition {
     }
 }
 
-/// Waiting inside the client: in a key queue, for latches, or for room on the nodes.
+/// Waiting inside the client: in a key queue, for latches, or for capacity on the nodes.
 impl Acquisition {
     /// Whether the lock waits for other locks of this client. A single try does not. Neither does an adoption, because the other
     /// locks wait for the lock that it adopts.
@@ -311,7 +311,7 @@ impl Acquisition {
 
     /// Whether the lock has waited in the client for long, and has only just begun to ask the nodes. Fair queues do not count,
     /// because they promise an order.
-    pub(crate) fn has_just_got_its_turn(&self, cx: &Context) -> bool {
+    pub(crate) fn has_just_reached_front(&self, cx: &Context) -> bool {
         let is_first_round = self.attempt == 1 && self.places.is_none();
         let has_waited = |round: Round| self.received + cx.round_took * 2 < round.started;
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
@@ -330,7 +330,7 @@ impl Acquisition {
     /// Waits for a latch. From now on, an earlier outage is not the reason why the lock has to wait.
     pub(crate) fn sleep(&mut self) {
         if let Some(history) = &mut self.history {
-            history.last_round.take_if(|it| it.refused.is_empty());
+            history.last_round.take_if(|it| it.contended.is_empty());
         }
         self.pause_until(Instant::NEVER);
     }
@@ -339,25 +339,25 @@ impl Acquisition {
     pub(crate) fn stop_listening_if_asleep(&mut self) -> bool {
         let is_asleep = matches!(self.state, State::BackingOff(plan) if plan.is_asleep());
         if is_asleep {
-            let nodes = core::mem::take(&mut self.pushed_by);
+            let nodes = core::mem::take(&mut self.subscribed_on);
             self.expect_no_release(nodes);
         }
         is_asleep
     }
 
-    /// Whether the lock waits until the nodes have room for its round.
-    pub(super) const fn waits_for_room(&self) -> bool {
-        matches!(self.state, State::BackingOff(plan) if plan.no_room)
+    /// Whether the lock waits until the nodes have capacity for its round.
+    pub(super) const fn waits_for_capacity(&self) -> bool {
+        matches!(self.state, State::BackingOff(plan) if plan.no_capacity)
     }
 
-    /// Whether the lock must repeat its last round, and waits until the nodes have room for that.
-    pub(super) fn repeat_waits_for_room(&self) -> bool {
-        self.waits_for_room() && self.history().repeats > 0
+    /// Whether the lock must repeat its last round, and waits until the nodes have capacity for that.
+    pub(super) fn repeat_waits_for_capacity(&self) -> bool {
+        self.waits_for_capacity() && self.history().repeats > 0
     }
 
-    /// Starts the round that has waited for room, unless the lock will give up before the round can end. If the overload lasts, the
+    /// Starts the round that has waited for capacity, unless the lock will give up before the round can end. If the overload lasts, the
     /// first lock in line is always about to give up, and no round would win.
-    pub(crate) fn on_room(&mut self, cx: &mut Context) -> Next {
+    pub(crate) fn on_capacity(&mut self, cx: &mut Context) -> Next {
         let State::BackingOff(plan) = self.state else {
             return Next::Stay;
         };

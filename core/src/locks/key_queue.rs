@@ -42,7 +42,7 @@ pub(super) struct KeyQueue {
     /// Whether the client wants a message when the key is released.
     pub(super) is_subscribed: bool,
     /// Nodes that send these messages.
-    pub(super) pushed_by: NodeSet,
+    pub(super) subscribed_on: NodeSet,
     /// Locks of several keys that get the messages about this key as well, in the order of their requests.
     pub(super) subscribers: BTreeSet<(Instant, Id)>,
 }
@@ -88,12 +88,12 @@ impl KeyQueue {
             if self.contention != Contention::NONE {
                 lock.history_mut().contention = self.contention;
             }
-            lock.pushed_by = self.pushed_by;
+            lock.subscribed_on = self.subscribed_on;
         });
         self.front
     }
 
-    /// Lets the newest lock overtake the others. Call [`advance`](Self::advance) next, because the lock does not know its new place.
+    /// Lets the newest lock overtake the others. Call [`advance`](Self::advance) next, because the lock does not know its new position.
     pub(super) fn prefer_newest(&mut self) {
         if let Some((_, newest)) = self.waiting.pop_last() {
             self.waiting.insert(0, newest);
@@ -116,9 +116,9 @@ impl KeyQueue {
             .max(self.yields_until)
     }
 
-    /// Removes the lock that waits at this place.
-    pub(super) fn remove(&mut self, place: u64) {
-        self.waiting.remove(&place);
+    /// Removes the lock that waits at this position.
+    pub(super) fn remove(&mut self, position: u64) {
+        self.waiting.remove(&position);
     }
 
     /// Whether a lock waits behind the front, or a lock of several keys listens to this key.
@@ -171,7 +171,7 @@ impl KeyQueues {
                 yields_until: Instant::ORIGIN,
                 contention: Contention::NONE,
                 is_subscribed: false,
-                pushed_by: NodeSet::EMPTY,
+                subscribed_on: NodeSet::EMPTY,
                 subscribers: BTreeSet::new(),
             })
         })
@@ -186,7 +186,7 @@ impl KeyQueues {
         }
     }
 
-    /// Adds a lock to the end of a queue, and returns its place.
+    /// Adds a lock to the end of a queue, and returns its position.
     pub(super) fn push(&mut self, queue: Id, lock: Id) -> u64 {
         self.order += 1;
         if let Some(queue) = self.queues.get_mut(queue) {
@@ -201,8 +201,8 @@ impl KeyQueues {
         let queue_id = locks.set_queue(id, None);
         let queue = self.queues.get_mut(queue_id?)?;
         if let Some(acquisition) = locks.get(id).acquisition {
-            if let State::Queued(place) = acquisition.state {
-                queue.remove(place);
+            if let State::Queued(position) = acquisition.state {
+                queue.remove(position);
                 self.tidy(locks, cx, queue_id?);
                 return None;
             }
@@ -274,7 +274,7 @@ mod tests {
         let mut queues = KeyQueues::new();
         let queue = queues.find_or_add(&mut Table::new(), &Bytes::from_static(b"key"));
         let lock = Slab::new().insert(|_| 'a');
-        let place = queues.push(queue, lock);
+        let position = queues.push(queue, lock);
         let mut is_empty = |change: &dyn Fn(&mut KeyQueue)| {
             queues.get_mut(queue).map(|queue| {
                 change(queue);
@@ -283,7 +283,7 @@ mod tests {
         };
         assert_eq!(is_empty(&|_| {}), Some(false), "a lock waits");
         let at_front = is_empty(&|queue| {
-            queue.remove(place);
+            queue.remove(position);
             queue.front = Some(lock);
         });
         assert_eq!(at_front, Some(false));

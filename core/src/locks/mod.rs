@@ -355,7 +355,9 @@ impl Locks {
                     self.on_node_change(node, None);
                 }
             }
-            Answer::Count(answer) => self.on_vote(node, id, RoundAnswer::Count(answer)),
+            Answer::RaiseCounter(answer) => {
+                self.on_vote(node, id, RoundAnswer::RaiseCounter(answer));
+            }
             // with fencing, the answer to `ZADD` decides
             Answer::Set(Ok(true)) if self.cx.config.fencing == Fencing::On => {}
             Answer::Set(answer) => self.on_vote(node, id, RoundAnswer::Set(answer)),
@@ -403,10 +405,10 @@ impl Locks {
             // the node has refused `TIME`, so ask it by script: the script also calls `TIME`, and its error has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
                 if error.kind() == ErrorKind::Permanent {
-                    self.cx.nodes.plain.remove(node);
+                    self.cx.nodes.scriptless.remove(node);
                 }
                 let answer = Err(CommandError::Refused(error));
-                self.on_vote(node, id, RoundAnswer::Count(answer));
+                self.on_vote(node, id, RoundAnswer::RaiseCounter(answer));
             }
             // `handle_clock` has already noted the time, and subscriptions end with their connection
             Answer::Clock(_)
@@ -556,16 +558,18 @@ impl Locks {
 
     /// A node has answered a command of a round, which may be decided by now.
     pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
-        self.cx.nodes.silent.remove(node);
+        self.cx.nodes.missed_round.remove(node);
         match &answer {
-            RoundAnswer::Count(Err(error))
+            RoundAnswer::RaiseCounter(Err(error))
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
                 if let Some(error) = error.server() {
                     self.cx.watch_refusals(node, Some(error));
                 }
             }
-            RoundAnswer::Count(Ok(_)) | RoundAnswer::Script(Ok(_)) | RoundAnswer::Set(Ok(_)) => {
+            RoundAnswer::RaiseCounter(Ok(_))
+            | RoundAnswer::Script(Ok(_))
+            | RoundAnswer::Set(Ok(_)) => {
                 if self.cx.nodes.refusing.contains(node) {
                     self.cx.watch_refusals(node, None);
                 }
@@ -575,7 +579,7 @@ impl Locks {
         let next = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => acquisition.on_answer(&mut self.cx, attempt, answer),
             Lock::Held(lease) => {
-                lease.on_late_answer(&self.cx, attempt, answer);
+                lease.on_answer_after_grant(&self.cx, attempt, answer);
                 Next::Stay
             }
             Lock::Lost(_) => Next::Stay,
@@ -637,7 +641,7 @@ impl Locks {
         let mut was_too_late = false;
         let ended = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => {
-                was_too_late = acquisition.has_just_got_its_turn(&self.cx);
+                was_too_late = acquisition.has_just_reached_front(&self.cx);
                 (acquisition.cancel(&self.cx), false)
             }
             Lock::Held(lease) | Lock::Lost(lease) => {
@@ -693,20 +697,20 @@ impl Locks {
         while let Some(index) = self.cx.renewals.waiting.next(has_node) {
             let locks = self.table.entries.len();
             if let Some(id) = self.table.entries.id_at(index)
-                && self.holding(id, |lease, cx| lease.renew_in_turn(cx, locks)) == Some(false)
+                && self.holding(id, |lease, cx| lease.renew_or_queue(cx, locks)) == Some(false)
             {
                 return;
             }
         }
     }
 
-    /// Starts the rounds that wait for busy or connecting nodes, as far as there is room for them now.
+    /// Starts the rounds that wait for busy or connecting nodes, as far as there is capacity for them now.
     pub(crate) fn start_waiting_rounds(&mut self) {
-        while let has_room = self.cx.room()
-            && let Some(index) = self.cx.waiting_rounds.next(has_room)
+        while let has_capacity = self.cx.capacity()
+            && let Some(index) = self.cx.waiting_rounds.next(has_capacity)
         {
             if let Some(id) = self.table.entries.id_at(index) {
-                self.acquiring(id, Acquisition::on_room);
+                self.acquiring(id, Acquisition::on_capacity);
             }
         }
     }

@@ -56,10 +56,10 @@ impl Locks {
                     }
                 }
             }
-            let cleared = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
-            if !cleared.is_empty() {
+            let refuted = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
+            if !refuted.is_empty() {
                 for id in self.table.entries.ids() {
-                    self.acquiring(id, |lock, cx| lock.on_clocks_cleared(cx, cleared));
+                    self.acquiring(id, |lock, cx| lock.on_skew_refuted(cx, refuted));
                 }
             }
             for other in changed.difference(node.into()) {
@@ -97,7 +97,7 @@ impl Locks {
             self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
         }
         if self.cx.nodes.awaited.is_empty() {
-            self.cx.early_rounds = 0;
+            self.cx.rounds_before_connect = 0;
         }
         self.start_waiting_rounds();
     }
@@ -109,7 +109,7 @@ impl Locks {
         let queue = key_of_channel(channel).and_then(|key| self.queues.find(key));
         let is_subscribed = |id: &Id| {
             let queue = self.queues.get(*id);
-            queue.is_some_and(|queue| queue.pushed_by.contains(node))
+            queue.is_some_and(|queue| queue.subscribed_on.contains(node))
         };
         if let Some(queue) = queue.filter(is_subscribed) {
             self.cx.nodes.note_message(node);
@@ -149,8 +149,10 @@ impl Locks {
         let known = self.cx.nodes.options(node).copied();
         let mut options = known.unwrap_or_else(|| NodeOptions::new(&self.cx.config));
         match &command.instruction {
-            Instruction::Arm | Instruction::Clock | Instruction::Count(_) | Instruction::Set(_) => {
-            }
+            Instruction::Arm
+            | Instruction::Clock
+            | Instruction::RaiseCounter(_)
+            | Instruction::Set(_) => {}
             Instruction::Acquire(claim)
             | Instruction::HandOver { to: claim, .. }
             | Instruction::Repair(claim) => {
@@ -226,7 +228,7 @@ impl Locks {
             }
             Operation::Arm
             | Operation::Clock
-            | Operation::Count
+            | Operation::RaiseCounter
             | Operation::Repair
             | Operation::Set
             | Operation::Subscribe

@@ -52,12 +52,12 @@ impl KeyQueues {
             if !subscriptions.contains(&id) {
                 queue.subscribers.insert((requested, lock_id));
                 subscriptions.push(id);
-                is_new |= !queue.pushed_by.is_empty();
+                is_new |= !queue.subscribed_on.is_empty();
             }
             is_new |= self.subscribe_queue(locks, cx, id);
         }
         locks.acquiring(lock_id, |lock| lock.subscriptions = subscriptions);
-        self.update_pushed_by(locks, lock_id);
+        self.update_subscribed_on(locks, lock_id);
         is_new
     }
 
@@ -80,7 +80,7 @@ impl KeyQueues {
     /// Subscribes to the channel of a key on every node that supports it and has no subscription yet. Returns true if there was
     /// such a node.
     fn subscribe_queue(&mut self, locks: &mut Table, cx: &mut Context, id: Id) -> bool {
-        let has_room = self.subscribed < cx.config.limits.channels;
+        let has_capacity = self.subscribed < cx.config.limits.channels;
         if self.ask_refusing_at <= cx.now {
             self.refusing = NodeSet::EMPTY;
         }
@@ -88,22 +88,22 @@ impl KeyQueues {
         let Some(queue) = self.get_mut(id) else {
             return false;
         };
-        if !queue.is_subscribed && !has_room {
+        if !queue.is_subscribed && !has_capacity {
             return false;
         }
         let keys = queue.key.clone().into();
         let voters = cx.group(&keys, cx.nodes.granting).voters;
         let to = voters
             .intersection(cx.nodes.can_push)
-            .difference(queue.pushed_by.union(refusing));
+            .difference(queue.subscribed_on.union(refusing));
         if to.is_empty() {
             return false;
         }
-        queue.pushed_by = queue.pushed_by.union(to);
+        queue.subscribed_on = queue.subscribed_on.union(to);
         self.set_subscribed(id, true);
         cx.send(Command::new((id, 0), to, keys, Instruction::Subscribe));
         for lock in self.listeners(id) {
-            self.update_pushed_by(locks, lock);
+            self.update_subscribed_on(locks, lock);
             locks.acquiring(lock, |lock| lock.on_subscribed(cx, to));
         }
         true
@@ -119,13 +119,15 @@ impl KeyQueues {
     }
 
     /// Notes in a lock which nodes report every release of its keys.
-    fn update_pushed_by(&self, locks: &mut Table, lock: Id) {
+    fn update_subscribed_on(&self, locks: &mut Table, lock: Id) {
         let own = locks.get(lock).queue;
         locks.acquiring(lock, |lock| {
             let own = own.filter(|_| !lock.request.keys.are_several());
             let queues = own.iter().chain(&lock.subscriptions);
-            let pushed_by = queues.filter_map(|queue| Some(self.get(*queue)?.pushed_by));
-            lock.pushed_by = pushed_by.reduce(NodeSet::intersection).unwrap_or_default();
+            let subscribed_on = queues.filter_map(|queue| Some(self.get(*queue)?.subscribed_on));
+            lock.subscribed_on = subscribed_on
+                .reduce(NodeSet::intersection)
+                .unwrap_or_default();
         });
     }
 
@@ -165,9 +167,9 @@ impl KeyQueues {
         node: NodeId,
     ) {
         let queue = self.get_mut(id);
-        if queue.is_some_and(|queue| queue.pushed_by.remove(node)) {
+        if queue.is_some_and(|queue| queue.subscribed_on.remove(node)) {
             for lock in self.listeners(id) {
-                self.update_pushed_by(locks, lock);
+                self.update_subscribed_on(locks, lock);
                 locks.acquiring(lock, |lock| lock.on_unsubscribed(cx, node));
             }
         }
@@ -180,7 +182,7 @@ impl KeyQueues {
                 continue;
             }
             if let Some(queue) = self.get_mut(id) {
-                let to = core::mem::take(&mut queue.pushed_by).intersection(cx.nodes.connected);
+                let to = core::mem::take(&mut queue.subscribed_on).intersection(cx.nodes.connected);
                 let keys = queue.key.clone().into();
                 cx.send(Command::new((id, 0), to, keys, Instruction::Unsubscribe));
             }

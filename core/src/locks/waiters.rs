@@ -26,10 +26,10 @@ impl Locks {
             self.acquiring(id, Acquisition::start_round);
             return;
         }
-        let place = self.queues.push(queue, id);
+        let position = self.queues.push(queue, id);
         self.table.set_queue(id, Some(queue));
         self.table
-            .acquiring(id, |lock| lock.state = State::Queued(place));
+            .acquiring(id, |lock| lock.state = State::Queued(position));
         if !has_front {
             self.call_next(queue, None);
         }
@@ -67,11 +67,11 @@ impl Locks {
         while let Some(queue) = self.queues.get_mut(free)
             && let Some(next) = queue.next()
             && let Some(lock) = self.table.get(next).acquisition
-            && let State::Queued(place) = lock.state
+            && let State::Queued(position) = lock.state
             && lock.is_out_of_time(&self.cx)
         {
             // it gets no turn, and fails at its deadline for the same reason
-            queue.remove(place);
+            queue.remove(position);
             self.table
                 .acquiring(next, |lock| *lock.history_mut() = history.clone());
         }
@@ -109,7 +109,7 @@ impl Locks {
         };
         queue.handovers += u32::from(!is_fair);
         queue.advance(&mut self.table);
-        self.acquiring(next, |lock, cx| lock.take_over(cx, release));
+        self.acquiring(next, |lock, cx| lock.receive_handover(cx, release));
     }
 }
 

@@ -59,7 +59,7 @@ impl ServerClock {
     }
 
     /// The least possible difference between two clocks.
-    pub(crate) fn apart(&self, other: &Self) -> Duration {
+    pub(crate) fn skew(&self, other: &Self) -> Duration {
         let gap = (self.low.saturating_sub(other.high)).max(other.low.saturating_sub(self.high));
         Duration::from_micros(u64::try_from(gap).unwrap_or(0))
     }
@@ -160,9 +160,9 @@ mod tests {
     fn clocks_are_apart_by_what_is_certain() {
         let one = ServerClock::new(sample(0, 100, 50, 0));
         let two = ServerClock::new(sample(0, 100, 50, 10_000));
-        assert_eq!(one.apart(&two), Duration::from_micros(9_900));
-        assert_eq!(two.apart(&one), Duration::from_micros(9_900));
-        assert_eq!(one.apart(&one), Duration::ZERO);
+        assert_eq!(one.skew(&two), Duration::from_micros(9_900));
+        assert_eq!(two.skew(&one), Duration::from_micros(9_900));
+        assert_eq!(one.skew(&one), Duration::ZERO);
         let mut clocks = [two, one, two];
         assert_eq!(lower_median(&mut clocks), Some(two));
         assert_eq!(lower_median(&mut [two, one]), Some(one));

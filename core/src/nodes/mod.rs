@@ -63,7 +63,7 @@ enum Trust {
         until: Instant,
     },
     /// The node does not vote, for a reason other than lost locks.
-    Refused(Problem),
+    Excluded(Problem),
     /// The node votes for new locks.
     Trusted,
 }
@@ -80,16 +80,16 @@ pub(crate) struct Nodes {
     /// Nodes that are asked for new locks.
     pub(crate) granting: NodeSet,
     /// Nodes that grant a free lock without a script.
-    pub(crate) plain: NodeSet,
+    pub(crate) scriptless: NodeSet,
     /// Nodes that can send a message when a lock is free.
     pub(crate) can_push: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. Split votes do not wait for them until they answer again.
     pub(crate) late: NodeSet,
-    /// Nodes that had not voted when a round was decided at `silent_since`, and have not voted since.
-    pub(crate) silent: NodeSet,
-    silent_since: Instant,
+    /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
+    pub(crate) missed_round: NodeSet,
+    missed_round_at: Instant,
     /// Nodes that may have a [`NodeEntry::refusal`].
     pub(crate) refusing: NodeSet,
     entries: Vec<NodeEntry>,
@@ -124,10 +124,10 @@ struct NodeEntry {
     /// When the client must read the server's clock again before it takes a lock.
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
-    apart: bool,
+    is_skewed: bool,
     /// A quarantine that arming does not end: its cause, start and end. Either the node's clock is wrong, or another server was at
     /// its address before.
-    kept_out: Option<(QuarantineCause, Instant, Instant)>,
+    forced_quarantine: Option<(QuarantineCause, Instant, Instant)>,
     /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
     /// bring back the keys that have expired.
     suspect: Option<ServerClock>,
@@ -150,8 +150,8 @@ impl NodeEntry {
             incarnation: None,
             clock: None,
             read_clock_at: Instant::ORIGIN,
-            apart: false,
-            kept_out: None,
+            is_skewed: false,
+            forced_quarantine: None,
             suspect: None,
         }
     }
@@ -167,12 +167,12 @@ impl Nodes {
             connected: NodeSet::EMPTY,
             responsive: NodeSet::EMPTY,
             granting: NodeSet::EMPTY,
-            plain: NodeSet::EMPTY,
+            scriptless: NodeSet::EMPTY,
             can_push: NodeSet::EMPTY,
             awaited: NodeSet::first(count),
             late: NodeSet::EMPTY,
-            silent: NodeSet::EMPTY,
-            silent_since: Instant::ORIGIN,
+            missed_round: NodeSet::EMPTY,
+            missed_round_at: Instant::ORIGIN,
             refusing: NodeSet::EMPTY,
             entries: names.map(|name| NodeEntry::new(name, options)).collect(),
             timers: Timers::default(),
@@ -200,11 +200,11 @@ impl Nodes {
             &mut self.connected,
             &mut self.responsive,
             &mut self.granting,
-            &mut self.plain,
+            &mut self.scriptless,
             &mut self.can_push,
             &mut self.awaited,
             &mut self.late,
-            &mut self.silent,
+            &mut self.missed_round,
         ];
         for set in sets {
             set.remove(node);
@@ -228,7 +228,7 @@ impl Nodes {
                 cause: cause.after(now.duration_since(*since)),
                 left: until.duration_since(now),
             })),
-            Trust::Refused(problem) => Some(problem.clone()),
+            Trust::Excluded(problem) => Some(problem.clone()),
             Trust::Trusted => None,
         }
     }
@@ -287,16 +287,16 @@ impl Nodes {
     }
 
     /// A round was decided without these nodes.
-    pub(crate) fn note_silence(&mut self, now: Instant, nodes: NodeSet) {
-        if self.silent.is_empty() {
-            (self.silent, self.silent_since) = (nodes, now);
+    pub(crate) fn note_missed_round(&mut self, now: Instant, nodes: NodeSet) {
+        if self.missed_round.is_empty() {
+            (self.missed_round, self.missed_round_at) = (nodes, now);
         }
     }
 
     /// The nodes for which a split vote does not wait.
     pub(crate) fn late_at(&self, now: Instant) -> NodeSet {
-        if self.silent_since + LONG_SILENCE <= now {
-            self.late.union(self.silent)
+        if self.missed_round_at + LONG_SILENCE <= now {
+            self.late.union(self.missed_round)
         } else {
             self.late
         }
@@ -394,7 +394,7 @@ impl Nodes {
                 clock.is_some_and(|us| token.get() <= us + longest_lead(entry.options.max_ttl))
             })
         };
-        let nodes = nodes.intersection(self.plain).iter();
+        let nodes = nodes.intersection(self.scriptless).iter();
         nodes
             .filter(|node| token.is_none_or(|token| takes(token, *node)))
             .collect()
@@ -422,7 +422,7 @@ impl Nodes {
 
     /// Whether the server may still execute a command of an old connection. It may if that connection ended at `from` or later,
     /// and this user may not run `CLIENT KILL`.
-    pub(crate) fn may_execute_late(&self, node: NodeId, from: Instant) -> bool {
+    pub(crate) fn may_execute_stale(&self, node: NodeId, from: Instant) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|entry| {
             let may_kill = entry.info.as_ref().is_none_or(|info| info.can_kill);
@@ -456,13 +456,19 @@ impl Nodes {
         self.clock(node).filter(|_| is_at_risk)
     }
 
-    fn keep_out(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
+    fn force_quarantine(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        cause: QuarantineCause,
+        left: Duration,
+    ) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             // the clocks of other nodes can end this quarantine early, unless it has a second cause
-            let is_refutable =
-                matches!(cause, QuarantineCause::ClockApart(_)) && entry.kept_out.is_none();
+            let is_refutable = matches!(cause, QuarantineCause::ClockApart(_))
+                && entry.forced_quarantine.is_none();
             entry.suspect = entry.clock.filter(|_| is_refutable);
-            entry.kept_out = Some((cause, now, now + left));
+            entry.forced_quarantine = Some((cause, now, now + left));
         }
     }
 
@@ -523,8 +529,8 @@ impl Nodes {
         let ended = entry.incarnation.and(entry.ended);
         entry.incarnation = incarnation;
         entry.clock = None;
-        entry.apart = false;
-        entry.kept_out = None;
+        entry.is_skewed = false;
+        entry.forced_quarantine = None;
         entry.suspect = None;
         ended
     }
@@ -545,7 +551,7 @@ impl Nodes {
 
     /// The nodes whose clocks differ by more than `most` from the median of all clocks, and by how much. Returns each node only
     /// once for each incarnation of its server.
-    fn take_apart(&mut self, most: Duration) -> Vec<(NodeId, Duration)> {
+    fn take_skewed(&mut self, most: Duration) -> Vec<(NodeId, Duration)> {
         let connected = self.connected;
         let mut clocks: Vec<_> = connected
             .iter()
@@ -558,11 +564,11 @@ impl Nodes {
         for node in connected {
             if let Some(entry) = self.entries.get_mut(node.index())
                 && let Some(clock) = &entry.clock
-                && !entry.apart
-                && clock.apart(&middle) > most
+                && !entry.is_skewed
+                && clock.skew(&middle) > most
             {
-                entry.apart = true;
-                found.push((node, clock.apart(&middle)));
+                entry.is_skewed = true;
+                found.push((node, clock.skew(&middle)));
             }
         }
         found
@@ -578,30 +584,30 @@ impl Nodes {
     }
 
     /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
-    /// Of only two clocks, [`take_apart`](Self::take_apart) suspects the one that is ahead, although the other one may be slow.
-    fn take_cleared(&mut self, most: Duration) -> NodeSet {
+    /// Of only two clocks, [`take_skewed`](Self::take_skewed) suspects the one that is ahead, although the other one may be slow.
+    fn take_refuted(&mut self, most: Duration) -> NodeSet {
         let entry = |node: NodeId| self.entries.get(node.index());
         let witness = |node| {
             let entry = entry(node)?;
             // a clock that has jumped proves nothing
-            let unsuspected = entry.clock.filter(|_| entry.kept_out.is_none());
+            let unsuspected = entry.clock.filter(|_| entry.forced_quarantine.is_none());
             unsuspected.or(entry.suspect)
         };
-        let is_cleared = |node: &NodeId| {
+        let is_refuted = |node: &NodeId| {
             entry(*node).and_then(|it| it.suspect).is_some_and(|own| {
                 let clocks = self.connected.iter().filter_map(witness);
-                2 * clocks.filter(|it| own.apart(it) <= most).count() > self.members.len()
+                2 * clocks.filter(|it| own.skew(it) <= most).count() > self.members.len()
             })
         };
-        let cleared: NodeSet = self.connected.iter().filter(is_cleared).collect();
-        for node in cleared {
+        let refuted: NodeSet = self.connected.iter().filter(is_refuted).collect();
+        for node in refuted {
             if let Some(entry) = self.entries.get_mut(node.index()) {
-                entry.apart = false;
-                entry.kept_out = None;
+                entry.is_skewed = false;
+                entry.forced_quarantine = None;
                 entry.suspect = None;
             }
         }
-        cleared
+        refuted
     }
 
     /// Updates the sets of nodes after a change of this node.

@@ -58,13 +58,13 @@ impl Nodes {
             entry.options.sharded = in_cluster;
         }
         let can_take = info.can_kill && info.can_raise_scores;
-        put(&mut self.plain, node, is_plain && can_take);
+        put(&mut self.scriptless, node, is_plain && can_take);
         let replaced = self.begin_incarnation(node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
             // clients may have used that server until now.
             let cause = QuarantineCause::Replaced(now.duration_since(ended));
-            self.keep_out(now, node, cause, longest_lease(config));
+            self.force_quarantine(now, node, cause, longest_lease(config));
         }
         self.timers.set(node.index(), Instant::NEVER);
         if let Some(sample) = info.clock {
@@ -91,7 +91,7 @@ impl Nodes {
             return changed;
         }
         let most = config.max_ttl.as_duration() / 4;
-        for node in self.take_cleared(most) {
+        for node in self.take_refuted(most) {
             if let Some(Trust::Quarantined {
                 cause: QuarantineCause::ClockApart(_),
                 ..
@@ -108,7 +108,7 @@ impl Nodes {
                 changed.insert(node);
             }
         }
-        for (node, by) in self.take_apart(most) {
+        for (node, by) in self.take_skewed(most) {
             self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
             changed.insert(node);
         }
@@ -245,11 +245,13 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return;
         };
-        if let Some((cause, since, until)) = entry.kept_out.filter(|(_, _, until)| *until > now) {
+        if let Some((cause, since, until)) =
+            entry.forced_quarantine.filter(|(_, _, until)| *until > now)
+        {
             let cause = cause.after(now.duration_since(since));
             self.quarantine(now, node, cause, until.duration_since(now));
         } else {
-            (entry.kept_out, entry.suspect) = (None, None);
+            (entry.forced_quarantine, entry.suspect) = (None, None);
             self.set_trust(node, Trust::Trusted);
         }
     }
@@ -263,7 +265,7 @@ impl Nodes {
         cause: QuarantineCause,
     ) {
         let left = longest_lease(config);
-        self.keep_out(now, node, cause, left);
+        self.force_quarantine(now, node, cause, left);
         self.quarantine(now, node, cause, left);
     }
 
@@ -272,7 +274,7 @@ impl Nodes {
         let until = now + left;
         match self.trust(node) {
             Some(Trust::Quarantined { until: known, .. }) if *known >= until => return,
-            Some(Trust::Refused(_)) => return,
+            Some(Trust::Excluded(_)) => return,
             _ => {}
         }
         self.set_trust(
@@ -287,7 +289,7 @@ impl Nodes {
     }
 
     fn refuse(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
-        self.set_trust(node, Trust::Refused(problem));
+        self.set_trust(node, Trust::Excluded(problem));
         self.timers.set(node.index(), ask_again_at);
     }
 }

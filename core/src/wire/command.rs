@@ -69,7 +69,7 @@ pub enum Instruction {
     /// Return the time of the server.
     Clock,
     /// Raise the counter of the lock to our token, after a [`Set`](Self::Set).
-    Count(Claim),
+    RaiseCounter(Claim),
     /// Renew the lease if the lock is ours.
     Extend {
         /// The owner that holds the lock.
@@ -135,8 +135,8 @@ pub enum Operation {
     Arm,
     /// See [`Instruction::Clock`].
     Clock,
-    /// See [`Instruction::Count`].
-    Count,
+    /// See [`Instruction::RaiseCounter`].
+    RaiseCounter,
     /// See [`Instruction::Extend`].
     Extend,
     /// See [`Instruction::HandOver`].
@@ -175,7 +175,7 @@ impl Instruction {
             Self::Acquire(_) => Operation::Acquire,
             Self::Arm => Operation::Arm,
             Self::Clock => Operation::Clock,
-            Self::Count(_) => Operation::Count,
+            Self::RaiseCounter(_) => Operation::RaiseCounter,
             Self::Extend { .. } => Operation::Extend,
             Self::HandOver { .. } => Operation::HandOver,
             Self::Inspect => Operation::Inspect,
@@ -219,20 +219,20 @@ impl Command {
     }
 
     /// Whether this is the release of one key, which can be sent together with others.
-    pub(crate) const fn is_joinable_release(&self) -> bool {
+    pub(crate) const fn is_coalescible_release(&self) -> bool {
         let is_release = matches!(self.instruction, Instruction::Release { queue: None, .. });
         is_release && !self.keys.are_several() && !self.asking && !self.full_text
     }
 
     /// Appends one `ZADD` that raises the counters of several locks. The answer is the number of counters that were raised. This
     /// does not work in clusters, whose nodes have several sets of counters.
-    pub(crate) fn encode_counts(counts: &[Self], out: &mut BytesMut) {
-        encode::array(out, 4 + 2 * counts.len());
+    pub(crate) fn encode_raises(raises: &[Self], out: &mut BytesMut) {
+        encode::array(out, 4 + 2 * raises.len());
         for word in [b"ZADD", COUNTERS, b"GT", b"CH"] {
             encode::bulk(out, word);
         }
-        for count in counts {
-            if let Instruction::Count(claim) = &count.instruction {
+        for count in raises {
+            if let Instruction::RaiseCounter(claim) = &count.instruction {
                 let token = claim.token.map_or(0, FencingToken::get);
                 encode::bulk_integer(out, integer_of(token));
                 encode::bulk(out, &counter(count.keys.first()));
@@ -280,7 +280,7 @@ impl Command {
                 encode::bulk_integer(out, i64::from(node.max_ttl.as_millis()));
             }
             Instruction::Clock => out.extend_from_slice(TIME),
-            Instruction::Count(_) => Self::encode_counts(slice::from_ref(self), out),
+            Instruction::RaiseCounter(_) => Self::encode_raises(slice::from_ref(self), out),
             Instruction::Extend { owner, ttl } => {
                 self.begin(script::EXTEND, count, 2, out);
                 encode::bulk(out, &owner.text());

@@ -67,7 +67,7 @@ impl Replication {
             }
             Operation::Arm
             | Operation::Clock
-            | Operation::Count
+            | Operation::RaiseCounter
             | Operation::Inspect
             | Operation::Release
             | Operation::Set
@@ -166,7 +166,7 @@ impl Replication {
             Answer::Acquire(_)
             | Answer::Arm(_)
             | Answer::Clock(_)
-            | Answer::Count(_)
+            | Answer::RaiseCounter(_)
             | Answer::Extend(_)
             | Answer::HandOver(_)
             | Answer::Inspect(_)

@@ -19,8 +19,8 @@ pub enum Answer {
     Arm(Result<ArmReply, CommandError>),
     /// To [`Instruction::Clock`](crate::commands::Instruction). The time is in [`TimedAnswer::server_us`].
     Clock(Result<(), CommandError>),
-    /// To [`Instruction::Count`](crate::commands::Instruction): whether our token is the highest.
-    Count(Result<bool, CommandError>),
+    /// To [`Instruction::RaiseCounter`](crate::commands::Instruction): whether our token is the highest.
+    RaiseCounter(Result<bool, CommandError>),
     /// To [`Instruction::Extend`](crate::commands::Instruction).
     Extend(Result<ExtendReply, CommandError>),
     /// To [`Instruction::HandOver`](crate::commands::Instruction): the answers to the release and to the acquire.
@@ -172,7 +172,7 @@ impl Answer {
             Operation::Acquire => Self::Acquire(Err(error)),
             Operation::Arm => Self::Arm(Err(error)),
             Operation::Clock => Self::Clock(Err(error)),
-            Operation::Count => Self::Count(Err(error)),
+            Operation::RaiseCounter => Self::RaiseCounter(Err(error)),
             Operation::Extend => Self::Extend(Err(error)),
             Operation::HandOver => Self::HandOver(Err(error)),
             Operation::Inspect => Self::Inspect(Err(error)),
@@ -218,7 +218,9 @@ fn read_result(operation: Operation, reply: Value<'_>) -> Option<TimedAnswer> {
             server_us = Some(read_time(reply)?);
             Answer::Clock(Ok(()))
         }
-        (Operation::Count, Value::Integer(changed)) => Answer::Count(Ok(changed == 1)),
+        (Operation::RaiseCounter, Value::Integer(changed)) => {
+            Answer::RaiseCounter(Ok(changed == 1))
+        }
         (Operation::Inspect, Value::Array(mut items)) => {
             Answer::Inspect(Ok(stored_lock(items.next()?, items.next()?)?))
         }
@@ -256,7 +258,7 @@ fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer
         }
         Operation::Repair => Answer::Repair(Ok(acquire_reply(code, value)?)),
         Operation::Clock
-        | Operation::Count
+        | Operation::RaiseCounter
         | Operation::Inspect
         | Operation::Release
         | Operation::Set

@@ -568,7 +568,8 @@ fn a_round_that_waits_for_its_first_node_proposes_by_its_clock() {
 /// The commands of the first round: the time, the lock and the counter.
 fn plain_round(world: &mut World) -> [Command; 3] {
     world.acquire(Wait::Try);
-    [Operation::Clock, Operation::Set, Operation::Count].map(|operation| world.command(operation))
+    [Operation::Clock, Operation::Set, Operation::RaiseCounter]
+        .map(|operation| world.command(operation))
 }
 
 /// `SET` would not check that the node is armed, would not count its replicas, and would overtake a fair queue.
@@ -624,7 +625,7 @@ fn a_node_that_refuses_our_token_after_the_grant_is_repaired_early() {
     let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
     world.set.acquire(world.now, request).unwrap();
     let [_, set, count] =
-        [Operation::Clock, Operation::Set, Operation::Count].map(|it| world.command(it));
+        [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
     world.answer(2, &set, held(10_000));
     let script = world.command(Operation::Acquire);
     world.answer(0, &count, Said::Done);
@@ -678,7 +679,7 @@ fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
         let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
         let lock = world.set.acquire(world.now, request).unwrap();
         let [_, set, count] =
-            [Operation::Clock, Operation::Set, Operation::Count].map(|it| world.command(it));
+            [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
         world.answer(0, &count, Said::Done);
         world.answer(1, &count, Said::Done);
         acquired(world.event());

@@ -152,7 +152,7 @@ impl Server {
         let frame = self.call(now, &request.bytes);
         let reply = TimedAnswer::read(request.operation, frame.value());
         let mut answer = reply.expect("a reply of the embedded node").answer;
-        if let Answer::Count(Ok(is_raised)) = &mut answer {
+        if let Answer::RaiseCounter(Ok(is_raised)) = &mut answer {
             match free_lock {
                 FreeLock::ByCommands | FreeLock::ByScript => {}
                 FreeLock::TokenUnchecked => *is_raised = true,

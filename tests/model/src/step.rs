@@ -319,7 +319,7 @@ impl World {
         // clients of the model neither wait nor arm nodes, and they read clocks only when a connection begins
         let owner = match &command.instruction {
             Instruction::Acquire(claim)
-            | Instruction::Count(claim)
+            | Instruction::RaiseCounter(claim)
             | Instruction::HandOver { to: claim, .. }
             | Instruction::Repair(claim)
             | Instruction::Set(claim) => claim.owner,

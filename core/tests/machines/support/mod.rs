@@ -72,7 +72,7 @@ impl From<quorlock_core::commands::Command> for Command {
             }
             Instruction::Extend { owner, ttl } => (*owner, None, *ttl, None, None),
             Instruction::Release { owner, queue, .. } => (*owner, None, Ttl::MAX, None, *queue),
-            Instruction::Count(claim) | Instruction::Set(claim) => {
+            Instruction::RaiseCounter(claim) | Instruction::Set(claim) => {
                 (claim.owner, None, claim.ttl, claim.token, None)
             }
             Instruction::Arm
@@ -129,7 +129,7 @@ impl Said {
                 Answer::none(operation, CommandError::Refused(error.clone()))
             }
             (Operation::Clock, Self::Done) => Answer::Clock(Ok(())),
-            (Operation::Count, said) => Answer::Count(Ok(*said == Self::Done)),
+            (Operation::RaiseCounter, said) => Answer::RaiseCounter(Ok(*said == Self::Done)),
             (Operation::Set, said) => Answer::Set(Ok(*said == Self::Done)),
             (Operation::Acquire, said) => Answer::Acquire(Ok(said.acquire())),
             (Operation::Repair, said) => Answer::Repair(Ok(said.acquire())),
