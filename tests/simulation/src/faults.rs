@@ -78,7 +78,7 @@ pub const ALL: &[Fault] = &[
     Fault {
         name: "a lost round is released only on nodes that confirmed the grant",
         file: "core/src/lock/round.rs",
-        old: "self.asked.difference(self.refused.difference(taken))",
+        old: "self.asked.difference(self.contended.difference(taken))",
         new: "self.granted.union(taken)",
         noticed: &[
             ("acquire-reply-lost", "I14, no keys are left"),
