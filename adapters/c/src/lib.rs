@@ -330,7 +330,11 @@ mod tests {
             match next.what {
                 What::Connect => sockets.connect(conn),
                 What::Disconnect => sockets.close(conn),
-                What::Write => client.write(conn, |it| sockets.write(conn, it)).unwrap(),
+                What::Write => {
+                    // a full socket accepts bytes again at once, so commands that are sent together are also answered together
+                    client.write(conn, |it| sockets.write(conn, it)).unwrap();
+                    client.handle_writable(conn);
+                }
                 What::Sleep => {
                     for (conn, news) in sockets.wait(Some(time(next.at))) {
                         let now = sockets.now();
