@@ -249,15 +249,15 @@ impl<'r, 'n> Run<'r, 'n> {
             if let Response::Score(score) = score {
                 highest = score.max(highest);
             }
-        }
-        if highest >= FencingToken::MAX.get().cast_signed() {
-            let parts = [
-                b"WRONGTYPE the fencing counter of this lock holds no token: remove ",
-                self.text(7)?.as_ref(),
-                b" from ",
-                counters,
-            ];
-            return Err(Failure::of(&parts));
+            if highest >= FencingToken::MAX.get().cast_signed() {
+                let parts = [
+                    b"WRONGTYPE the fencing counter of this lock holds no token: remove ",
+                    self.text(number)?.as_ref(),
+                    b" from ",
+                    counters,
+                ];
+                return Err(Failure::of(&parts));
+            }
         }
         if token <= highest {
             return Ok(Some((-4, highest)));

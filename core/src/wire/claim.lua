@@ -36,9 +36,9 @@ local function refuse_token(locks)
   for i = 7, 6 + locks do
     local counter = redis.call('ZSCORE', counters, ARGV[i]) or redis.call('ZSCORE', counters, 'floor')
     highest = math.max(highest, tonumber(counter or 0))
-  end
-  if highest >= 2 ^ 53 - 1 then
-    return redis.error_reply('WRONGTYPE the fencing counter of this lock holds no token: remove ' .. ARGV[7] .. ' from ' .. counters)
+    if highest >= 2 ^ 53 - 1 then
+      return redis.error_reply('WRONGTYPE the fencing counter of this lock holds no token: remove ' .. ARGV[i] .. ' from ' .. counters)
+    end
   end
   if token <= highest then
     return {-4, highest, us}

@@ -39,13 +39,13 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "19b9d671a8171f0b4d6bb8d7276554015d5e15b1",
+    sha: "73372512921beaf4f98d97952e0ed4e8a7f45ad7",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "6fd6225c22b94aca9086f3860969637062340b3a",
+    sha: "b278b55357f2e237ebaf64567a9b98c5f518812a",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "679a5d95e46ac8aae41f30f0bf95b88bd344fa13",
+    sha: "1b3ecf63f8d8ef3f64560885d2afe8007c4a3366",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

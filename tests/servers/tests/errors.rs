@@ -493,6 +493,10 @@ fn a_counter_that_holds_no_token(plain: &Options) {
                 "{score}: {error}"
             );
         }
+        // the keys are sorted, so the bad counter is not the first one
+        let error = client.lock_all(["0", KEY]).acquire().await.unwrap_err();
+        let advice = format!("remove {counter} from");
+        assert!(error.to_string().contains(&advice), "{error}");
         connection.call(&["DEL", counters]);
         connection.call(&["RPUSH", counters, "element"]);
         let error = client.lock(KEY).acquire().await.unwrap_err();
