@@ -271,14 +271,14 @@ impl<'r, 'n> Run<'r, 'n> {
             has_added |= added == Response::Integer(1);
         }
         if has_added && counters != COUNTERS {
-            self.prune(counters)?;
+            self.prune(counters, token)?;
         }
         Ok(None)
     }
 
     /// `prune` of the scripts.
-    fn prune(&mut self, counters: &Bytes) -> Result<(), Failure> {
-        let (key, floor) = (self.call.key(counters), self.us() - 10_000_000);
+    fn prune(&mut self, counters: &Bytes, token: i64) -> Result<(), Failure> {
+        let (key, floor) = (self.call.key(counters), self.us().min(token) - 10_000_000);
         if let Some(Data::Scores(scores)) = self.call.node.store.value(&key, self.call.now)
             && scores.len() > 16
             && scores.values().any(|score| *score <= floor)

@@ -16,10 +16,11 @@ local function refuse_command(armed_key)
 end
 
 -- A cluster has a set for each hash slot, so all sets together could have a billion counters. This removes those that are 10 s old.
--- The floor is at least as high as each of them, so tokens still rise.
-local function prune(counters)
+-- The floor is at least as high as each of them, so tokens still rise. The new counter always stays: if the set became empty, a node
+-- whose slot moves would refuse the floor.
+local function prune(counters, token)
   if counters ~= 'quorlock:tokens' and (tonumber(redis.pcall('ZCARD', counters)) or 0) > 16 then
-    local floor = string.format('%.0f', us - 10000000)
+    local floor = string.format('%.0f', math.min(us, token) - 10000000)
     if (tonumber(redis.pcall('ZREMRANGEBYSCORE', counters, '-inf', floor)) or 0) > 0 then
       redis.call('ZADD', counters, floor, 'floor')
     end
@@ -50,7 +51,7 @@ local function refuse_token(locks)
     added = added + redis.call('ZADD', counters, ARGV[5], ARGV[i])
   end
   if added > 0 then
-    prune(counters)
+    prune(counters, token)
   end
 end
 

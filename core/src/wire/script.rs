@@ -39,13 +39,13 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "73372512921beaf4f98d97952e0ed4e8a7f45ad7",
+    sha: "d94ec457686081a0defb8e584254d5486656f114",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "b278b55357f2e237ebaf64567a9b98c5f518812a",
+    sha: "7489600044f4f0e15a36a78e11c0dadc53e90e58",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "1b3ecf63f8d8ef3f64560885d2afe8007c4a3366",
+    sha: "91bc9942a6532077d264f4abc166301a552144f1",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

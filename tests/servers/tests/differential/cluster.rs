@@ -279,6 +279,11 @@ fn tokens_rise_after_old_counters_are_removed(plain: &Options) {
         let members = u64::cast_signed(counter) + 1;
         assert_eq!(acquire(counter, old - 13 + counter), (":1".into(), members));
     }
+    assert_eq!(
+        acquire(17, old),
+        (":1".into(), 17),
+        "a late token removes no counter"
+    );
     assert_eq!(acquire(16, now), (":1".into(), 4), "14, 15, 16, the floor");
     assert_eq!(acquire(13, old), (":-4".into(), 4), "its former token");
     assert_eq!(acquire(13, old + 1), (":1".into(), 5));
