@@ -259,9 +259,12 @@ impl Reader<'_> {
         value: Value<'_>,
         sent: Instant,
     ) {
+        if self.locks.is_closed() {
+            return;
+        }
         let (now, node, open) = (self.now, self.node, count.min(self.coalesced.len()));
         match (operation, value) {
-            (Operation::RaiseCounter, Value::Integer(raised)) if !self.locks.is_closed() => {
+            (Operation::RaiseCounter, Value::Integer(raised)) => {
                 // if a counter was not raised, the client asks by script for each lock
                 let has_raised_all = usize::try_from(raised) == Ok(count);
                 if !has_raised_all && count > 1 {
