@@ -105,7 +105,7 @@ pub(crate) enum Vote {
     Declined,
     Failed,
     Granted,
-    /// Another owner has the key, or another waiter is ahead.
+    /// Another owner has the key, another waiter is ahead, or the lock to adopt is gone.
     Contended,
     /// The node refuses our token, because its counter is not lower.
     TokenTooLow,

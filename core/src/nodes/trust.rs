@@ -49,7 +49,7 @@ impl Nodes {
         };
         let is_strict = config.restart_check == RestartCheck::Strict;
         let in_cluster = info.in_cluster || config.cluster.is_some();
-        let is_plain = !in_cluster
+        let is_scriptless = !in_cluster
             && !is_strict
             && config.fairness == Fairness::Off
             && config.replication.is_none();
@@ -58,7 +58,7 @@ impl Nodes {
             entry.options.sharded = in_cluster;
         }
         let can_take = info.can_kill && info.can_raise_scores;
-        put(&mut self.scriptless, node, is_plain && can_take);
+        put(&mut self.scriptless, node, is_scriptless && can_take);
         let replaced = self.begin_incarnation(node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other

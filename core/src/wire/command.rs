@@ -231,11 +231,11 @@ impl Command {
         for word in [b"ZADD", COUNTERS, b"GT", b"CH"] {
             encode::bulk(out, word);
         }
-        for count in raises {
-            if let Instruction::RaiseCounter(claim) = &count.instruction {
+        for raise in raises {
+            if let Instruction::RaiseCounter(claim) = &raise.instruction {
                 let token = claim.token.map_or(0, FencingToken::get);
                 encode::bulk_integer(out, integer_of(token));
-                encode::bulk(out, &counter(count.keys.first()));
+                encode::bulk(out, &counter(raise.keys.first()));
             }
         }
     }
