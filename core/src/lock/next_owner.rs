@@ -174,19 +174,3 @@ impl NextOwner {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mark_needs_the_replicas_of_the_node_to_which_its_key_has_moved() {
-        let before = NodeSet::first(1);
-        let after = NodeSet::first(2).difference(before);
-        for (replicated_on, expected) in [(NodeSet::EMPTY, NodeSet::EMPTY), (before, after)] {
-            let mut mark = NextOwner::mark(Instant::ORIGIN, Instant::NEVER, replicated_on);
-            mark.retarget(after);
-            assert_eq!(mark.unreplicated(Instant::ORIGIN), expected);
-        }
-    }
-}

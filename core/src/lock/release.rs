@@ -669,9 +669,13 @@ mod tests {
             let mut release = release(1, false);
             release.held = known;
             release.in_doubt = known;
+            let mark = NextOwner::mark(Instant::ORIGIN, Instant::NEVER, known);
+            release.next_owner = Some(Box::new(mark));
             release.retarget(after);
             let expected = if known.is_empty() { known } else { after };
             assert_eq!((release.held, release.in_doubt), (expected, expected));
+            let mark = release.next_owner.unwrap();
+            assert_eq!(mark.unreplicated(Instant::ORIGIN), expected);
             assert_eq!((release.asked, release.unsent), (after, after));
         }
     }
