@@ -5,7 +5,6 @@
 
 use core::fmt::Debug;
 use core::future::{Future, poll_fn};
-use core::mem;
 use core::net::SocketAddr;
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, Waker};
@@ -144,21 +143,25 @@ impl Alarm {
 /// A thread that wakes a task at an exact time; see [`Runtime::wants_timer_thread`]. It starts at the first use, and ends when this
 /// is dropped.
 #[derive(Default)]
-pub(crate) struct TimerThread(Option<(mpsc::Sender<(Instant, Waker)>, Instant)>);
+pub(crate) struct TimerThread {
+    sender: Option<mpsc::Sender<(Instant, Waker)>>,
+    /// The time of the last call.
+    set: Option<Instant>,
+}
 
 impl TimerThread {
     /// Wakes a task at `at`, and not at the time of an earlier call. Does nothing if the system has no thread left.
     pub(crate) fn wake_at(&mut self, at: Instant, waker: &Waker) {
-        let (sender, set) = self.0.get_or_insert_with(|| {
+        if self.set.replace(at) == Some(at) {
+            return;
+        }
+        let sender = self.sender.get_or_insert_with(|| {
             let (sender, times) = mpsc::channel();
             let thread = thread::Builder::new().name("quorlock-timer".to_owned());
             _ = thread.spawn(move || Self::run(&times));
-            _ = sender.send((at, waker.clone()));
-            (sender, at)
+            sender
         });
-        if mem::replace(set, at) != at {
-            _ = sender.send((at, waker.clone()));
-        }
+        _ = sender.send((at, waker.clone()));
     }
 
     fn run(times: &mpsc::Receiver<(Instant, Waker)>) {
