@@ -176,7 +176,7 @@ impl Reader<'_> {
                     None => Problem::Disconnected("it refuses the new credentials".into()),
                 });
             }
-            // the `ZADD` behind this `SET` decides the vote
+            // a shortcut: `Locks::handle_answer` would ignore this, because the `ZADD` behind the `SET` decides the vote
             Received::Reply(NodeRequest::Lock(command), Value::Simple(b"OK"), _)
                 if command.operation == Operation::Set
                     && self.locks.cx.config.fencing == Fencing::On => {}
@@ -252,6 +252,8 @@ impl Reader<'_> {
     }
 
     /// Reads the reply to a command that was sent for `count` commands of this kind.
+    ///
+    /// The first two cases are shortcuts, and must do the same as [`Locks::handle_answer`]. They save a call for each lock.
     fn read_coalesced(
         &mut self,
         operation: Operation,

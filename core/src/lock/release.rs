@@ -503,7 +503,7 @@ impl PendingRelease {
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let next = self.next_owner.as_ref();
         let unreplicated = next.map_or(NodeSet::EMPTY, |it| it.unreplicated(now));
-        let lacks_replicas = !unreplicated.is_empty() && unreplicated.len() >= self.needed;
+        let lacks_replicas = unreplicated.len() >= self.needed;
         let doubtful = if lacks_replicas && !had_lost {
             unreplicated
         } else {

@@ -330,6 +330,7 @@ impl Locks {
 
     /// A node has answered a command, or will not answer it any more.
     pub fn handle_answer(&mut self, now: Instant, node: NodeId, id: CommandId, answer: Answer) {
+        // For speed, `client/input.rs` bypasses this method if a `SET`, a `ZADD` or coalesced releases get their usual reply.
         self.advance(now);
         if self.is_closed() {
             return;
@@ -584,7 +585,7 @@ impl Locks {
             }
             Lock::Lost(_) => Next::Stay,
         });
-        if let Some(next) = next.filter(|it| !matches!(it, Next::Stay)) {
+        if let Some(next) = next {
             self.follow_up(id, next);
         }
     }
