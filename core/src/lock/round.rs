@@ -101,12 +101,12 @@ pub(crate) enum RoundAnswer {
 /// The vote of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
+    /// Another owner has the key, another waiter is ahead, or the lock to adopt is gone.
+    Contended,
     /// This command has certainly not set our key, and the reason is not another owner.
     Declined,
     Failed,
     Granted,
-    /// Another owner has the key, another waiter is ahead, or the lock to adopt is gone.
-    Contended,
     /// The node refuses our token, because its counter is not lower.
     TokenTooLow,
 }

@@ -71,7 +71,7 @@ impl Nodes {
             self.on_clock(now, config, node, sample);
         }
         match missing_right(config, &info) {
-            Some(problem) => self.refuse(node, problem, Instant::NEVER),
+            Some(problem) => self.exclude(node, problem, Instant::NEVER),
             None => self.check_restart(now, config, (node, &info), commands),
         }
         let changed = self.compare_clocks(now, config, commands);
@@ -139,7 +139,7 @@ impl Nodes {
                 let error = info.refusal.as_ref();
                 let words = "its reply lacks the uptime or the run id";
                 let words = error.map_or(words, |error| error.message());
-                self.refuse(node, Problem::NeedsInfo(words.into()), Instant::NEVER);
+                self.exclude(node, Problem::NeedsInfo(words.into()), Instant::NEVER);
             }
         }
     }
@@ -198,7 +198,7 @@ impl Nodes {
                     node: Duration::from_millis(millis),
                     ours: config.max_ttl,
                 };
-                self.refuse(node, problem, now + config.max_ttl.as_duration());
+                self.exclude(node, problem, now + config.max_ttl.as_duration());
             }
             Ok(ArmReply::Quarantined(left)) => {
                 let left = left + config.drift.over(left);
@@ -210,9 +210,9 @@ impl Nodes {
                 self.ask_to_arm(node, true, commands);
                 return false;
             }
-            Err(CommandError::NotSent(problem)) => self.refuse(node, problem, now + ARM_AGAIN),
+            Err(CommandError::NotSent(problem)) => self.exclude(node, problem, now + ARM_AGAIN),
             Err(CommandError::Refused(error)) => {
-                self.refuse(node, Problem::Server(error), now + ARM_AGAIN);
+                self.exclude(node, Problem::Server(error), now + ARM_AGAIN);
             }
         }
         true
@@ -288,7 +288,7 @@ impl Nodes {
         self.timers.set(node.index(), until);
     }
 
-    fn refuse(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
+    fn exclude(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
         self.set_trust(node, Trust::Excluded(problem));
         self.timers.set(node.index(), ask_again_at);
     }

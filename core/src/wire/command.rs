@@ -68,8 +68,6 @@ pub enum Instruction {
     Arm,
     /// Return the time of the server.
     Clock,
-    /// Raise the counter of the lock to our token, after a [`Set`](Self::Set).
-    RaiseCounter(Claim),
     /// Renew the lease if the lock is ours.
     Extend {
         /// The owner that holds the lock.
@@ -88,6 +86,8 @@ pub enum Instruction {
         /// The lock must belong to `from`, and is never free in between: if `to` does not get it, `from` keeps it.
         adopts: bool,
     },
+    /// Raise the counter of the lock to our token, after a [`Set`](Self::Set).
+    RaiseCounter(Claim),
     /// Delete the key if it is ours.
     Release {
         /// The owner of the lock.
@@ -135,14 +135,14 @@ pub enum Operation {
     Arm,
     /// See [`Instruction::Clock`].
     Clock,
-    /// See [`Instruction::RaiseCounter`].
-    RaiseCounter,
     /// See [`Instruction::Extend`].
     Extend,
     /// See [`Instruction::HandOver`].
     HandOver,
     /// See [`Instruction::Inspect`].
     Inspect,
+    /// See [`Instruction::RaiseCounter`].
+    RaiseCounter,
     /// See [`Instruction::Release`].
     Release,
     /// See [`Instruction::Repair`].

@@ -19,14 +19,14 @@ pub enum Answer {
     Arm(Result<ArmReply, CommandError>),
     /// To [`Instruction::Clock`](crate::commands::Instruction). The time is in [`TimedAnswer::server_us`].
     Clock(Result<(), CommandError>),
-    /// To [`Instruction::RaiseCounter`](crate::commands::Instruction): whether our token is the highest.
-    RaiseCounter(Result<bool, CommandError>),
     /// To [`Instruction::Extend`](crate::commands::Instruction).
     Extend(Result<ExtendReply, CommandError>),
     /// To [`Instruction::HandOver`](crate::commands::Instruction): the answers to the release and to the acquire.
     HandOver(Result<(ReleaseReply, AcquireReply), CommandError>),
     /// To [`Instruction::Inspect`](crate::commands::Instruction).
     Inspect(Result<StoredLock, CommandError>),
+    /// To [`Instruction::RaiseCounter`](crate::commands::Instruction): whether our token is the highest.
+    RaiseCounter(Result<bool, CommandError>),
     /// To [`Instruction::Release`](crate::commands::Instruction).
     Release(Result<ReleaseReply, CommandError>),
     /// To [`Instruction::Repair`](crate::commands::Instruction).
