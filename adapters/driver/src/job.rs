@@ -340,8 +340,9 @@ impl Job {
             Err(AcquireError::Contended { .. } | AcquireError::Expired { .. }) => {
                 self.running_at(began)
             }
-            // the nodes have told this host nothing, but other hosts start a scheduled job at about the same time
-            Err(_) if self.is_scheduled && !self.done_for.is_zero() => {
+            // This host has seen no mark, but other hosts start a scheduled job at about the same time. Even a grant may have taken
+            // longer than their mark has lasted.
+            _ if self.is_scheduled && !self.done_for.is_zero() => {
                 Some(Doubt::new(began, self.done_for, Box::default()))
             }
             Ok(_) | Err(_) => None,

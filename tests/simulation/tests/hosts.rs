@@ -1438,6 +1438,26 @@ fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
+/// The outage is shorter than a round, so the first try of the second host is granted after the mark has expired.
+#[test]
+fn a_host_whose_first_try_outlasts_the_mark_does_not_run_the_job() {
+    for (interval, outage, patience) in [
+        (SECOND * 6, SECOND * 4, Duration::ZERO),
+        (SECOND, SECOND * 3 / 4, INTERVAL),
+    ] {
+        let world = Hosts::new(1, 0);
+        let [first, second] = connected(&world).map(|it| it.job("job").every(interval));
+        let done = world.run(first.run(async { Ok::<_, Infallible>(()) }));
+        assert_eq!(done, Ok(JobRun::Done(())));
+        world.freeze(0, outage);
+        let turn = world.run(async move { second.acquire_within(patience).await });
+        assert!(
+            matches!(turn, Err(AcquireError::MayBeDone { .. })),
+            "{turn:?}"
+        );
+    }
+}
+
 /// The first try has found the node in quarantine, but that was not why the host could not look for the mark.
 #[test]
 fn a_host_in_doubt_names_the_outage_that_has_hidden_the_mark() {
