@@ -251,7 +251,9 @@ pub(crate) async fn ready(
             let late = matches!(problem, Problem::Quarantined(it) if it.left > left);
             !late && !problem.is_permanent()
         };
-        if is_over || left.is_zero() || votes + problems.filter(may_end).count() < needed {
+        // until the slots are known, the nodes are the seeds, and any of them can name the primaries
+        let must_vote = if has_all_slots { needed } else { 1 };
+        if is_over || left.is_zero() || votes + problems.filter(may_end).count() < must_vote {
             let needed = needed + usize::from(!has_all_slots);
             return Err(NotReady { needed, nodes });
         }

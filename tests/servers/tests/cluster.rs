@@ -603,6 +603,29 @@ fn a_new_client_with_one_seed_inspects_keys_of_all_primaries() {
     }
 }
 
+/// The bad seed refuses the client before the good one has named the primaries.
+#[test]
+fn a_cluster_gets_ready_although_one_seed_refuses_the_client() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let former_member = Server::start(&Options::new().with_password("another one"));
+    let ready = |seeds: &[&Server]| {
+        let builder = quorlock_smol::builder().restart_check(RestartCheck::Off);
+        let client = built(
+            builder
+                .cluster(seeds.iter().map(|it| it.address().to_string()))
+                .unwrap(),
+        );
+        smol::block_on(client.ready(PATIENCE))
+    };
+    for _ in 0..10 {
+        ready(&[&former_member, &cluster[0]]).unwrap();
+    }
+    let began = Instant::now();
+    ready(&[&former_member]).unwrap_err();
+    assert!(began.elapsed() < PATIENCE / 2, "waiting can't help");
+}
+
 #[test]
 fn a_single_try_does_not_need_the_vote_of_its_seed() {
     let _turn = turn::take();
