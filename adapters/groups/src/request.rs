@@ -221,8 +221,9 @@ impl PendingParts {
         self.client.now().duration_since(self.requested)
     }
 
-    /// Reports which parts were granted, refused or lost.
-    fn update(&mut self, cx: &mut Context<'_>, now: Instant) {
+    /// Reports which parts were granted, refused or lost. Returns true if it has stopped at a part that was refused or lost. The
+    /// steps that follow must come first: they cancel the other requests, whose results are out of date.
+    fn update(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         // Losses come first: otherwise the last grant would complete the lock although another part is lost.
         for (index, part) in self.parts.iter_mut().enumerate() {
             if let PartState::Granted(guard) = &part.state
@@ -235,6 +236,7 @@ impl PendingParts {
                 };
                 self.locks.handle_refused(now, index, refused(&error));
                 part.state = PartState::Refused(error);
+                return true;
             }
         }
         for (index, part) in self.parts.iter_mut().enumerate() {
@@ -251,9 +253,11 @@ impl PendingParts {
                     let refused = refused(&error);
                     part.state = PartState::Refused(error);
                     self.locks.handle_refused(now, index, refused);
+                    return true;
                 }
             }
         }
+        false
     }
 
     /// Does what a step asks for. Returns the result after the last step.
@@ -357,9 +361,8 @@ impl Future for PendingParts {
         let this = &mut *self;
         loop {
             let now = Instant::since_origin(this.waited());
-            this.update(cx, now);
+            let mut has_moved = this.update(cx, now);
             this.locks.handle_timeout(now);
-            let mut has_moved = false;
             while let Some(step) = this.locks.poll_step() {
                 has_moved = true;
                 if let Some(outcome) = this.carry_out(step, now) {
