@@ -139,7 +139,8 @@ impl Semaphore {
     /// # Errors
     /// The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is refused
     /// permanently only counts if all are. If the last error is [`AcquireError::Deadline`], an earlier
-    /// [`AcquireError::Unreachable`] replaces it.
+    /// [`AcquireError::Unreachable`] replaces it. Unless `patience` is zero, only the permits count in whose queues the caller has
+    /// waited.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
