@@ -152,18 +152,18 @@ impl AcquireError {
         }
     }
 
-    /// Like [`refusal`](Self::refusal). Code that combines several requests uses it to correct the keys and the time.
-    pub const fn refusal_mut(&mut self) -> Option<&mut Refusal> {
-        match self {
+    /// Sets [`Refusal::waited`]. Code that makes several requests in one call uses this to report the time of all of them.
+    #[must_use]
+    pub fn with_waited(mut self, waited: Duration) -> Self {
+        match &mut self {
             Self::Contended { refusal, .. }
             | Self::Deadline { refusal }
             | Self::MayBeDone { refusal }
             | Self::Rejected { refusal }
-            | Self::Unreachable { refusal } => Some(refusal),
-            Self::BadKeys(_) | Self::BadRequest { .. } | Self::Closed | Self::Expired { .. } => {
-                None
-            }
+            | Self::Unreachable { refusal } => refusal.waited = waited,
+            Self::BadKeys(_) | Self::BadRequest { .. } | Self::Closed | Self::Expired { .. } => {}
         }
+        self
     }
 }
 

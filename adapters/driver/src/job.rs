@@ -252,7 +252,7 @@ impl Job {
         let replication = self.request.handle.state.lock().core.config().replication;
         let (mut limit, mut has_seen_holder) = (patience, false);
         loop {
-            let mut refused = match tried {
+            let refused = match tried {
                 Ok(guard) => {
                     let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
                         let waited = self.now().duration_since(began);
@@ -286,10 +286,7 @@ impl Job {
                 {
                     return Err(self.in_doubt(keys, doubt, began));
                 }
-                if let Some(refusal) = refused.refusal_mut() {
-                    refusal.waited = waited;
-                }
-                return Err(refused);
+                return Err(refused.with_waited(waited));
             }
             // A single request keeps its place in a fair queue, and lets the holder of a deleted key notice its loss.
             let mut waiting = pin!(self.request.clone().acquire_within(left));

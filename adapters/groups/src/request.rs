@@ -304,12 +304,7 @@ impl PendingPart {
     /// The error of a failed acquisition, because of this part.
     fn failed(&mut self, waited: Duration) -> AcquireError {
         match core::mem::replace(&mut self.state, PartState::Idle) {
-            PartState::Refused(mut error) => {
-                if let Some(refusal) = error.refusal_mut() {
-                    refusal.waited = waited;
-                }
-                error
-            }
+            PartState::Refused(error) => error.with_waited(waited),
             // the part was released because the time was over
             PartState::Asked(_) | PartState::Granted(_) | PartState::Idle => {
                 match self.request.refusal(waited) {

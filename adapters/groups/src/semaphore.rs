@@ -148,12 +148,7 @@ impl Semaphore {
         let left = || patience.saturating_sub(waited());
         match self.find_permit(patience, left).await {
             Ok(permit) => Ok(permit.with_waited(waited())),
-            Err(mut error) => {
-                if let Some(refusal) = error.refusal_mut() {
-                    refusal.waited = waited();
-                }
-                Err(error)
-            }
+            Err(error) => Err(error.with_waited(waited())),
         }
     }
 
