@@ -313,23 +313,9 @@ impl BlockingJob {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => self.client.guard(guard),
         };
-        let began = Instant::now();
-        Ok(match guard.run(work)? {
-            Ok(done) => {
-                let ended = Instant::now();
-                let rest = self.job.rest(guard.grant().waited, ended - began);
-                let release = block_on(guard.guard.finish(rest));
-                if block_on(self.job.is_marked(&release, ended, rest)) {
-                    JobRun::Done(done)
-                } else {
-                    JobRun::DoneUnmarked(done)
-                }
-            }
-            Err(error) => {
-                let lost = guard.release().lost;
-                lost.map_or(Ok(JobRun::Failed(error)), Err)?
-            }
-        })
+        let began = self.client.now();
+        let result = guard.run(work)?;
+        Ok(block_on(self.job.end(guard.guard, began, result))?)
     }
 }
 

@@ -13,7 +13,7 @@ use quorlock_core::{
 };
 
 use crate::client::{Client, LockStatus};
-use crate::error::{AcquireError, RunError};
+use crate::error::{AcquireError, Lost, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::within;
@@ -145,8 +145,7 @@ impl Client {
 pub enum JobTurn {
     /// Another host has done it. The job may run again after this time.
     DoneElsewhere(Duration),
-    /// This host. Run the job, and then [`finish`](Guard::finish) the guard with [`Job::rest`]. [`Job::is_marked`] says whether
-    /// that has worked.
+    /// This host. Run the job, and then call [`Job::end`].
     Mine(Guard),
 }
 
@@ -207,23 +206,39 @@ impl Job {
             JobTurn::Mine(guard) => guard,
         };
         let began = self.now();
-        match guard.run(work).await? {
-            Ok(done) => {
-                let ended = self.request.handle.state.runtime.now();
-                let ran = self.now().duration_since(began);
-                let rest = self.rest(guard.grant().waited, ran);
-                let release = guard.finish(rest).await;
-                Ok(if self.is_marked(&release, ended, rest).await {
-                    JobRun::Done(done)
-                } else {
-                    JobRun::DoneUnmarked(done)
-                })
-            }
+        let result = guard.run(work).await?;
+        Ok(self.end(guard, began, result).await?)
+    }
+
+    /// Ends a run that has had this `result`: marks the job as done, or releases the lock for the next host. `guard` is from
+    /// [`acquire_within`](Self::acquire_within), and `began` is the [time](Client::now) at which the work began.
+    ///
+    /// # Errors
+    /// The work has failed, and the release shows that the lock was lost.
+    pub async fn end<T, E>(
+        &self,
+        guard: Guard,
+        began: Instant,
+        result: Result<T, E>,
+    ) -> Result<JobRun<T, E>, Lost> {
+        let done = match result {
+            Ok(done) => done,
             Err(error) => {
-                let lost = guard.release().await.lost;
-                Ok(lost.map_or(Ok(JobRun::Failed(error)), Err)?)
+                return guard
+                    .release()
+                    .await
+                    .lost
+                    .map_or(Ok(JobRun::Failed(error)), Err);
             }
-        }
+        };
+        let ended = self.request.handle.state.runtime.now();
+        let rest = self.rest(guard.grant().waited, self.now().duration_since(began));
+        let release = guard.finish(rest).await;
+        Ok(if self.is_marked(&release, ended, rest).await {
+            JobRun::Done(done)
+        } else {
+            JobRun::DoneUnmarked(done)
+        })
     }
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
