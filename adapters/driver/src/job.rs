@@ -13,7 +13,7 @@ use quorlock_core::{
 };
 
 use crate::client::{Client, LockStatus};
-use crate::error::{AcquireError, Lost, RunError};
+use crate::error::{AcquireError, Lost, Refusal, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::within;
@@ -261,62 +261,51 @@ impl Job {
             return Err(invalid(keys, RequestError::SeveralInJob));
         }
         let began = self.now();
-        let step = self.step();
         let mut tried = self.try_first(patience).await;
-        let mut doubt = self.first_doubt(&tried, began);
-        let replication = self.request.handle.state.lock().core.config().replication;
-        let (mut limit, mut has_seen_holder) = (patience, false);
+        let mut host = WaitingHost {
+            job: self,
+            keys,
+            began,
+            doubt: self.first_doubt(&tried, began),
+            has_seen_holder: false,
+        };
+        let mut limit = patience;
         loop {
             let refused = match tried {
-                Ok(guard) => {
-                    let Some(doubt) = doubt.filter(|it| it.marks_end <= self.now()) else {
-                        let waited = self.now().duration_since(began);
-                        return Ok(JobTurn::Mine(guard.with_waited(waited)));
-                    };
-                    return Err(self.in_doubt(keys, doubt, began));
-                }
+                Ok(guard) => return host.on_grant(guard),
                 Err(error) => error,
             };
-            if let Some(again) = self
-                .marked_for(&mut doubt, &mut has_seen_holder, began)
-                .await?
-            {
+            if let Some(again) = host.marked_for().await? {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
-            let waited = self.now().duration_since(began);
             let is_contended = matches!(refused, AcquireError::Contended { .. });
-            let is_running = match replication {
+            let is_running = match self.replication() {
                 // A key may belong to a round that waits for a missing replica. Only a longer request tells that from a holder.
-                Some(_) => is_contended && waited >= patience,
-                None => is_contended || has_seen_holder,
+                Some(_) => is_contended && host.waited() >= patience,
+                None => is_contended || host.has_seen_holder,
             };
             if is_running {
                 limit = patience.max(self.while_running);
             }
-            let left = limit.saturating_sub(waited);
+            let left = limit.saturating_sub(host.waited());
             if left.is_zero() || refused.is_final() {
-                // without marks, a doubt that has not expired only means that the other host is still running the job
-                if let Some(doubt) = doubt.filter(|_| !refused.is_final())
-                    && (!doubt.problems.is_empty() || doubt.marks_end <= self.now())
-                {
-                    return Err(self.in_doubt(keys, doubt, began));
-                }
-                return Err(refused.with_waited(waited));
+                return Err(host.give_up(refused));
             }
             // A single request keeps its place in a fair queue, and lets the holder of a deleted key notice its loss.
             let mut waiting = pin!(self.request.clone().acquire_within(left));
             tried = loop {
-                if let Some(tried) = self.within(step, &mut waiting).await {
+                if let Some(tried) = self.within(self.step(), &mut waiting).await {
                     break tried;
                 }
-                if let Some(again) = self
-                    .marked_for(&mut doubt, &mut has_seen_holder, began)
-                    .await?
-                {
+                if let Some(again) = host.marked_for().await? {
                     return Ok(JobTurn::DoneElsewhere(again));
                 }
             };
         }
+    }
+
+    fn replication(&self) -> Option<Replication> {
+        self.request.handle.state.lock().core.config().replication
     }
 
     /// The pause between two looks for the mark. It is short enough to see each mark before it expires.
@@ -324,24 +313,6 @@ impl Job {
         match self.done_for {
             Duration::ZERO => PATIENCE,
             span => (span / 8).clamp(Duration::from_millis(1), PATIENCE),
-        }
-    }
-
-    /// The error of a host that does not know whether the job is done, and has waited since `began`.
-    fn in_doubt(&self, keys: &Keys, doubt: Doubt, began: Instant) -> AcquireError {
-        let waited = self.now().duration_since(began);
-        let mut refusal = self.request.refusal_of(keys, waited);
-        let has_seen_marks = !doubt.problems.is_empty();
-        refusal.problems = if has_seen_marks {
-            doubt.problems
-        } else {
-            doubt.outage
-        };
-        refusal.held_here = false;
-        if doubt.marks_end <= self.now() {
-            AcquireError::MayBeDone { refusal }
-        } else {
-            AcquireError::Unreachable { refusal }
         }
     }
 
@@ -375,8 +346,9 @@ impl Job {
             return once.await;
         }
         // A grant that waits for disks gets more time, but only as long as the shortest mark of another host lasts.
-        let replication = self.request.handle.state.lock().core.config().replication;
-        let disks = replication.map_or(Duration::ZERO, Replication::disk_delay);
+        let disks = self
+            .replication()
+            .map_or(Duration::ZERO, Replication::disk_delay);
         let span = PATIENCE.max(disks.min(self.shortest_mark()));
         if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
@@ -471,20 +443,69 @@ impl Job {
         let first = Box::pin(self.status(InspectFor::Mark));
         select(first, done).await.factor_first().0
     }
+}
+
+/// A host that waits for its turn, and what it has learned about the other hosts.
+struct WaitingHost<'a> {
+    job: &'a Job,
+    keys: &'a Keys,
+    began: Instant,
+    doubt: Option<Doubt>,
+    has_seen_holder: bool,
+}
+
+impl WaitingHost<'_> {
+    fn waited(&self) -> Duration {
+        self.job.now().duration_since(self.began)
+    }
+
+    /// Whether a mark may have come and gone since this host last knew that the job was not done.
+    fn may_have_missed_mark(&self) -> bool {
+        let doubt = self.doubt.as_ref();
+        doubt.is_some_and(|it| it.marks_end <= self.job.now())
+    }
+
+    fn on_grant(self, guard: Guard) -> Result<JobTurn, AcquireError> {
+        if self.may_have_missed_mark() {
+            let refusal = self.refusal();
+            return Err(AcquireError::MayBeDone { refusal });
+        }
+        Ok(JobTurn::Mine(guard.with_waited(self.waited())))
+    }
+
+    /// The error of a host that does not wait any longer. Its last request has failed with the error `refused`.
+    fn give_up(self, refused: AcquireError) -> AcquireError {
+        let has_seen_marks = self.doubt.as_ref().is_some_and(Doubt::has_seen_marks);
+        if !refused.is_final() && self.may_have_missed_mark() {
+            let refusal = self.refusal();
+            AcquireError::MayBeDone { refusal }
+        } else if !refused.is_final() && has_seen_marks {
+            let refusal = self.refusal();
+            AcquireError::Unreachable { refusal }
+        } else {
+            refused.with_waited(self.waited())
+        }
+    }
+
+    /// The details for the error of a host that does not know whether the job is done.
+    fn refusal(self) -> Refusal {
+        let refusal = self.job.request.refusal_of(self.keys, self.waited());
+        Refusal {
+            problems: self.doubt.map(Doubt::into_reasons).unwrap_or_default(),
+            held_here: false,
+            ..refusal
+        }
+    }
 
     /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt` and `has_seen_holder`.
     ///
     /// # Errors
-    /// Too many nodes refuse permanently to show the mark. The error counts its time from `began`.
-    async fn marked_for(
-        &self,
-        doubt: &mut Option<Doubt>,
-        has_seen_holder: &mut bool,
-        began: Instant,
-    ) -> Result<Option<Duration>, AcquireError> {
-        let (client, asked) = (self.request.client(), self.now());
-        let Some(status) = self.look_for_mark().await else {
-            if let Some(doubt) = doubt {
+    /// Too many nodes refuse permanently to show the mark.
+    async fn marked_for(&mut self) -> Result<Option<Duration>, AcquireError> {
+        let job = self.job;
+        let (client, asked) = (job.request.client(), job.now());
+        let Some(status) = job.look_for_mark().await else {
+            if let Some(doubt) = &mut self.doubt {
                 let nodes = client.nodes().into_iter();
                 doubt.outage = nodes
                     .filter_map(|it| Some((it.name, it.problem?)))
@@ -492,7 +513,7 @@ impl Job {
             }
             return Ok(None);
         };
-        *has_seen_holder |= matches!(status.holder, Holder::Held { .. });
+        self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
         // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
         let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
@@ -502,21 +523,21 @@ impl Job {
         }
         let silent: Box<[_]> = status.nodes.iter().filter_map(unread).collect();
         let refusing = silent.iter().filter(|(_, problem)| problem.is_permanent());
-        if refusing.count() >= blocking && !self.done_for.is_zero() {
-            let mut refusal = self.request.refusal(self.now().duration_since(began))?;
+        if refusing.count() >= blocking && !job.done_for.is_zero() {
+            let mut refusal = job.request.refusal_of(self.keys, self.waited());
             refusal.problems = silent;
             return Err(AcquireError::Rejected { refusal });
         }
         // once the marks have expired, no answer can show whether there were enough of them
-        if doubt.as_ref().is_none_or(|it| self.now() < it.marks_end) {
+        if !self.may_have_missed_mark() {
             if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
-                *doubt = Some(marks);
+                self.doubt = Some(marks);
             } else if silent.len() < blocking {
                 // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.
-                *doubt = self.running_at(asked);
+                self.doubt = job.running_at(asked);
             }
         }
-        if let Some(doubt) = doubt.as_mut().filter(|_| silent.len() >= blocking) {
+        if let Some(doubt) = self.doubt.as_mut().filter(|_| silent.len() >= blocking) {
             doubt.outage = silent;
         }
         Ok(None)
@@ -542,6 +563,19 @@ impl Doubt {
             marks_end: asked + left / 16 * 15,
             problems,
             outage: Box::default(),
+        }
+    }
+
+    fn has_seen_marks(&self) -> bool {
+        !self.problems.is_empty()
+    }
+
+    /// The nodes that keep this host in doubt.
+    fn into_reasons(self) -> Box<[(String, Problem)]> {
+        if self.has_seen_marks() {
+            self.problems
+        } else {
+            self.outage
         }
     }
 
