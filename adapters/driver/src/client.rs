@@ -6,18 +6,22 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorlock_core::event::{Holder, Inspected};
 use quorlock_core::{
-    CommandError, InspectFor, Instant, Keys, Owner, RequestError, StoredLock, event::Holder,
+    CommandError, CoreClient, InspectFor, Instant, Keys, NodeSet, Owner, Problem, RequestError,
+    StoredLock,
 };
 use smallvec::SmallVec;
 
 use crate::events::{ClientEvent, Events};
 use crate::metrics::Metrics;
-use crate::node_status::NodeStatus;
-use crate::nodes::{self, NodeNames, NodeWatch, NotReady, named};
+use crate::nodes::{NodeNames, NodeStatus, NotReady, named};
 use crate::request::Request;
-use crate::runtime::Runtime;
+use crate::runtime::{self, Runtime};
 use crate::shared::{ClientState, Handle};
+
+/// How long `inspect` and `unlock` wait for a connection that the client has just begun.
+const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
@@ -121,7 +125,7 @@ impl Client {
         let mut found = ask().await?;
         let is_settled =
             found.holder() != Holder::Unknown || purpose == InspectFor::Mark && found.lacks_mark();
-        if !is_settled && nodes::missing_connections(state, &key, &found).await {
+        if !is_settled && self.missing_connections(&key, &found).await {
             found = ask().await?;
         }
         Ok(LockStatus {
@@ -139,7 +143,7 @@ impl Client {
     /// The key is not valid for a lock, or the client is closed.
     pub async fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let key = owned(key);
-        nodes::first_connections(&self.handle.state).await;
+        self.first_connections().await;
         let found = self.inspect(&key).await?;
         let stored = found
             .nodes
@@ -232,19 +236,62 @@ impl Client {
     /// Too few nodes vote. This returns early if waiting can't help: a server that has just started does not vote for
     /// [`max_ttl`](crate::Builder::max_ttl). You can still ask for locks: they are granted once enough nodes vote.
     pub async fn ready(&self, within: Duration) -> Result<Vec<NodeStatus>, NotReady> {
-        nodes::ready(&self.handle.state, within).await
+        let end = self.now() + within;
+        let mut watch = self.watch_nodes();
+        let mut is_over = false;
+        loop {
+            // the slots come first, because they add nodes that are not connected yet
+            let has_all_slots = self.knows_all_slots();
+            let nodes = self.nodes();
+            // in a cluster, all primaries must vote
+            let needed = if self.is_cluster() {
+                nodes.len()
+            } else {
+                self.votes_needed()
+            };
+            let problems = nodes.iter().filter_map(|node| node.problem.as_ref());
+            let votes = nodes.len() - problems.clone().count();
+            if votes >= needed && has_all_slots {
+                return Ok(nodes);
+            }
+            let left = end.duration_since(self.now());
+            let may_end = |problem: &&Problem| {
+                let late = matches!(problem, Problem::Quarantined(it) if it.left > left);
+                !late && !problem.is_permanent()
+            };
+            // until the slots are known, the nodes are the seeds, and any of them can name the primaries
+            let must_vote = if has_all_slots { needed } else { 1 };
+            if is_over || left.is_zero() || votes + problems.filter(may_end).count() < must_vote {
+                let needed = needed + usize::from(!has_all_slots);
+                return Err(NotReady { needed, nodes });
+            }
+            let changed = runtime::within(&**self.runtime(), left, watch.changed()).await;
+            is_over = !matches!(changed, Ok(Some(_)));
+        }
     }
 
-    /// The current state of all nodes, in the order of the configuration.
+    /// The current state of all nodes, in the order of the configuration. After the client has closed, none of them votes.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        NodeStatus::of_all(&self.handle.state)
+        let shared = self.handle.state.lock();
+        let mut nodes = NodeStatus::last(&shared.core, self.now());
+        if shared.ended {
+            let closed = || Problem::Disconnected("the client is closed".into());
+            for node in &mut nodes {
+                node.problem.take_if(|it| *it == Problem::Connecting);
+                node.problem.get_or_insert_with(closed);
+            }
+        }
+        nodes
     }
 
     /// Returns a watch on the state of the nodes. It does not keep the client open.
     #[must_use]
     pub fn watch_nodes(&self) -> NodeWatch {
-        NodeWatch::new(Arc::clone(&self.handle.state))
+        NodeWatch {
+            client: Arc::clone(&self.handle.state),
+            told: 0,
+        }
     }
 
     /// The nodes that vote on `key`. That is all nodes or, in a cluster, the primary of the key's hash slot. `None` if the
@@ -285,6 +332,89 @@ impl Client {
     #[must_use]
     pub fn votes_needed(&self) -> usize {
         self.handle.state.votes_needed
+    }
+}
+
+/// How `inspect` and `unlock` wait for connections.
+impl Client {
+    /// Waits for the first connections of a new client, but only until the client is half a second old. Returns whether it was that
+    /// young at the call.
+    async fn first_connections(&self) -> bool {
+        let left = Instant::since_origin(CONNECT_PATIENCE).duration_since(self.now());
+        if left.is_zero() {
+            return false;
+        }
+        let is_connecting =
+            |core: &CoreClient| !core.knows_all_slots() || connects(core, core.nodes());
+        self.wait_while(left, is_connecting).await;
+        true
+    }
+
+    /// Waits for the connections that were missing when the nodes gave the answer `found`. These are the first ones of a new client,
+    /// or the one to a new primary of a cluster. Returns true if the caller should ask again.
+    async fn missing_connections(&self, key: &[u8], found: &Inspected) -> bool {
+        let not_connected = Err(CommandError::NotSent(Problem::Connecting));
+        let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
+        if was_early && self.first_connections().await {
+            return true;
+        }
+        let voters = self.handle.state.lock().core.voters(key);
+        let Some(mut new) = voters.filter(|_| self.is_cluster()) else {
+            return false;
+        };
+        for (node, answer) in &found.nodes {
+            if *answer == not_connected {
+                new.insert(*node);
+            } else {
+                new.remove(*node);
+            }
+        }
+        self.wait_while(CONNECT_PATIENCE, |core| connects(core, new))
+            .await;
+        !new.is_empty()
+    }
+
+    /// Waits until a change of the nodes makes `condition` false, but no longer than `span`.
+    async fn wait_while(&self, span: Duration, condition: impl Fn(&CoreClient) -> bool) {
+        let mut watch = self.watch_nodes();
+        let holds = || condition(&self.handle.state.lock().core);
+        let over = async { while holds() && watch.changed().await.is_some() {} };
+        let _in_time = runtime::within(&**self.runtime(), span, over).await;
+    }
+}
+
+/// Whether one of these nodes makes its first connection.
+fn connects(core: &CoreClient, nodes: NodeSet) -> bool {
+    // the time matters only for a quarantine
+    let problem = |node| core.problem(Instant::ORIGIN, node);
+    nodes
+        .iter()
+        .any(|node| problem(node) == Some(Problem::Connecting))
+}
+
+/// A watch on the state of the nodes; see [`Client::watch_nodes`].
+#[derive(Debug)]
+pub struct NodeWatch {
+    client: Arc<ClientState>,
+    /// The number of changes up to the last report.
+    told: u64,
+}
+
+impl NodeWatch {
+    /// Waits for a change, and returns the state of all nodes. The first call returns at once if there was a change before
+    /// it. Changes in quick succession may be reported together. `None` if the client is closed and there is no change to
+    /// report.
+    pub async fn changed(&mut self) -> Option<Vec<NodeStatus>> {
+        let told = self.told;
+        let news = self.client.changes.wait(move |changes| {
+            let fresh = changes.nodes != told;
+            (fresh || changes.closed.is_some()).then_some(fresh.then_some(changes.nodes))
+        });
+        self.told = news.await?;
+        Some(NodeStatus::last(
+            &self.client.lock().core,
+            self.client.now(),
+        ))
     }
 }
 

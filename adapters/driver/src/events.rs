@@ -15,7 +15,7 @@ use quorlock_core::{Event, FencingToken, Keys};
 use crate::clock::CoreClock;
 use crate::error::LostCause;
 use crate::mutex::locked;
-use crate::node_status::NodeStatus;
+use crate::nodes::NodeStatus;
 use crate::watched::Wakers;
 
 /// An item of [`Client::events`](crate::Client::events).

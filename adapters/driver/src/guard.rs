@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select};
+use quorlock_core::event::{Acquired, NodeVerdict, ReleaseReport, Verdict};
 use quorlock_core::{
     FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
-    event::{Acquired, NodeVerdict, ReleaseReport, Verdict},
 };
 use tracing::field::display;
 
@@ -21,9 +21,9 @@ use crate::error::{Lost, LostCause};
 use crate::lock_state::{LockProgress, LockState};
 use crate::log;
 use crate::mailbox::{Outcome, Submission};
-use crate::nodes::{NodeNames, named};
+use crate::nodes::{AllNames, NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{AllNames, ClientState, Handle};
+use crate::shared::{ClientState, Handle};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.

@@ -35,7 +35,6 @@ mod login;
 mod mailbox;
 mod metrics;
 mod mutex;
-mod node_status;
 mod node_url;
 mod nodes;
 mod relay;
@@ -60,16 +59,15 @@ pub use quorlock_core::{
 
 pub use crate::address::Address;
 pub use crate::builder::Builder;
-pub use crate::client::{Client, CloseReport, LockStatus};
+pub use crate::client::{Client, CloseReport, LockStatus, NodeWatch};
 pub use crate::error::{AcquireError, BuildError, Lost, LostCause, Refusal, RunError, SeedFault};
 pub use crate::events::{ClientEvent, Events, LockEvent};
 pub use crate::guard::{ExtendError, ExtendFailure, Extension, Grant, Guard, LostFuture, Release};
 pub use crate::job::{Job, JobRun, JobTurn, Term};
 pub use crate::login::Login;
 pub use crate::metrics::Metrics;
-pub use crate::node_status::NodeStatus;
 pub use crate::node_url::{NodeUrl, UrlError, UrlFault};
-pub use crate::nodes::{NodeNames, NodeWatch, NotReady};
+pub use crate::nodes::{NodeNames, NodeStatus, NotReady};
 pub use crate::request::Request;
 pub use crate::runtime::{Runtime, Stream, Task, Timer};
 pub use crate::sentinels::Sentinels;

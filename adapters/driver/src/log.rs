@@ -10,8 +10,7 @@ use tracing::{Span, debug, debug_span, info, warn};
 
 use crate::error::LostCause;
 use crate::lock_state::LockState;
-use crate::nodes::{NodeNames, name_of, named};
-use crate::shared::AllNames;
+use crate::nodes::{AllNames, NodeNames, name_of, named};
 
 /// The log target for changes of nodes. An application that shows them itself, through
 /// [`Client::watch_nodes`](crate::Client::watch_nodes), can filter it out.

@@ -1,15 +1,45 @@
-//! The nodes of a client: names, states, and a watch on changes.
+//! What callers see of the nodes: their names and their states.
 
 use core::fmt;
-use core::time::Duration;
 use std::sync::Arc;
 
-use quorlock_core::event::Inspected;
-use quorlock_core::{CommandError, CoreClient, Instant, NodeId, NodeSet, Problem};
+use quorlock_core::event::Warning;
+use quorlock_core::{CoreClient, Instant, NodeId, NodeSet, Problem};
 
-use crate::node_status::NodeStatus;
-use crate::runtime::within;
-use crate::shared::{AllNames, ClientState};
+/// The current state of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeStatus {
+    /// The name of the node: its address and database.
+    pub name: String,
+    /// Why it does not vote for new locks. `None` if it votes.
+    pub problem: Option<Problem>,
+    /// A setting of the server that makes locks less safe, or an error with which it has refused locks lately.
+    pub warning: Option<Warning>,
+}
+
+impl NodeStatus {
+    /// The last state of all nodes that the client has seen.
+    pub(crate) fn last(core: &CoreClient, now: Instant) -> Vec<Self> {
+        let status = |node| {
+            Some(Self {
+                name: core.name(node)?.to_owned(),
+                problem: core.problem(now, node),
+                warning: core.warning(node),
+            })
+        };
+        core.nodes().iter().filter_map(status).collect()
+    }
+}
+
+/// The names of all nodes of a client, in the order of their configuration.
+pub(crate) type AllNames = Arc<Vec<String>>;
+
+/// The names of all nodes, in the order of their ids.
+pub(crate) fn names_of(core: &CoreClient) -> AllNames {
+    let nodes = (0..).map_while(NodeId::new);
+    let names = nodes.map_while(|node| core.name(node).map(str::to_owned));
+    Arc::new(names.collect())
+}
 
 /// Names of some nodes of a client. Cheap to clone.
 #[derive(Clone)]
@@ -88,52 +118,6 @@ pub(crate) fn name_of(all: &AllNames, node: NodeId) -> &str {
     all.get(node.index()).map_or("unknown node", String::as_str)
 }
 
-impl NodeStatus {
-    /// The present state of all nodes. After the client was closed, none of them votes.
-    pub(crate) fn of_all(client: &ClientState) -> Vec<Self> {
-        let shared = client.lock();
-        let mut nodes = Self::last(&shared.core, client.now());
-        if shared.ended {
-            let closed = || Problem::Disconnected("the client is closed".into());
-            for node in &mut nodes {
-                node.problem.take_if(|it| *it == Problem::Connecting);
-                node.problem.get_or_insert_with(closed);
-            }
-        }
-        nodes
-    }
-}
-
-/// A watch on the state of the nodes; see [`Client::watch_nodes`](crate::Client::watch_nodes).
-#[derive(Debug)]
-pub struct NodeWatch {
-    client: Arc<ClientState>,
-    /// The number of changes up to the last report.
-    told: u64,
-}
-
-impl NodeWatch {
-    pub(crate) const fn new(client: Arc<ClientState>) -> Self {
-        Self { client, told: 0 }
-    }
-
-    /// Waits for a change, and returns the state of all nodes. The first call returns at once if there was a change before
-    /// it. Changes in quick succession may be reported together. `None` if the client is closed and there is no change to
-    /// report.
-    pub async fn changed(&mut self) -> Option<Vec<NodeStatus>> {
-        let told = self.told;
-        let news = self.client.changes.wait(move |changes| {
-            let fresh = changes.nodes != told;
-            (fresh || changes.closed.is_some()).then_some(fresh.then_some(changes.nodes))
-        });
-        self.told = news.await?;
-        Some(NodeStatus::last(
-            &self.client.lock().core,
-            self.client.now(),
-        ))
-    }
-}
-
 /// Too few nodes vote to grant a lock; see [`Client::ready`](crate::Client::ready).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct NotReady {
@@ -158,107 +142,6 @@ impl fmt::Display for NotReady {
             }
         }
         Ok(())
-    }
-}
-
-/// How long `inspect` and `unlock` wait for a connection that the client has just begun.
-const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
-
-/// Waits for the first connections of a new client, but only until the client is half a second old. Returns whether it was that
-/// young at the call.
-pub(crate) async fn first_connections(state: &Arc<ClientState>) -> bool {
-    let left = Instant::since_origin(CONNECT_PATIENCE).duration_since(state.now());
-    if left.is_zero() {
-        return false;
-    }
-    let is_connecting = |core: &CoreClient| !core.knows_all_slots() || connects(core, core.nodes());
-    wait_while(state, left, is_connecting).await;
-    true
-}
-
-/// Waits for the connections that were missing when the nodes gave the answer `found`. These are the first ones of a new client, or
-/// the one to a new primary of a cluster. Returns true if the caller should ask again.
-pub(crate) async fn missing_connections(
-    state: &Arc<ClientState>,
-    key: &[u8],
-    found: &Inspected,
-) -> bool {
-    let not_connected = Err(CommandError::NotSent(Problem::Connecting));
-    let was_early = found.nodes.iter().any(|(_, it)| *it == not_connected);
-    if was_early && first_connections(state).await {
-        return true;
-    }
-    let voters = state.lock().core.voters(key);
-    let Some(mut new) = voters.filter(|_| state.is_cluster) else {
-        return false;
-    };
-    for (node, answer) in &found.nodes {
-        if *answer == not_connected {
-            new.insert(*node);
-        } else {
-            new.remove(*node);
-        }
-    }
-    wait_while(state, CONNECT_PATIENCE, |core| connects(core, new)).await;
-    !new.is_empty()
-}
-
-/// Whether one of these nodes makes its first connection.
-fn connects(core: &CoreClient, nodes: NodeSet) -> bool {
-    // the time matters only for a quarantine
-    nodes
-        .iter()
-        .any(|node| core.problem(quorlock_core::Instant::ORIGIN, node) == Some(Problem::Connecting))
-}
-
-/// Waits until a change of the nodes makes `condition` false, but no longer than `span`.
-async fn wait_while(
-    state: &Arc<ClientState>,
-    span: Duration,
-    condition: impl Fn(&CoreClient) -> bool,
-) {
-    let mut watch = NodeWatch::new(Arc::clone(state));
-    let holds = || condition(&state.lock().core);
-    let over = async { while holds() && watch.changed().await.is_some() {} };
-    let _in_time = within(&*state.runtime, span, over).await;
-}
-
-/// See [`Client::ready`](crate::Client::ready).
-pub(crate) async fn ready(
-    state: &Arc<ClientState>,
-    patience: Duration,
-) -> Result<Vec<NodeStatus>, NotReady> {
-    let end = state.now() + patience;
-    let mut watch = NodeWatch::new(Arc::clone(state));
-    let mut is_over = false;
-    loop {
-        // the slots come first, because they add nodes that are not connected yet
-        let has_all_slots = state.lock().core.knows_all_slots();
-        let nodes = NodeStatus::of_all(state);
-        // in a cluster, all primaries must vote
-        let needed = if state.is_cluster {
-            nodes.len()
-        } else {
-            state.votes_needed
-        };
-        let problems = nodes.iter().filter_map(|node| node.problem.as_ref());
-        let votes = nodes.len() - problems.clone().count();
-        if votes >= needed && has_all_slots {
-            return Ok(nodes);
-        }
-        let left = end.duration_since(state.now());
-        let may_end = |problem: &&Problem| {
-            let late = matches!(problem, Problem::Quarantined(it) if it.left > left);
-            !late && !problem.is_permanent()
-        };
-        // until the slots are known, the nodes are the seeds, and any of them can name the primaries
-        let must_vote = if has_all_slots { needed } else { 1 };
-        if is_over || left.is_zero() || votes + problems.filter(may_end).count() < must_vote {
-            let needed = needed + usize::from(!has_all_slots);
-            return Err(NotReady { needed, nodes });
-        }
-        let changed = within(&*state.runtime, left, watch.changed()).await;
-        is_over = !matches!(changed, Ok(Some(_)));
     }
 }
 

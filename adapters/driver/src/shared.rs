@@ -14,10 +14,10 @@ use std::thread;
 use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
+use quorlock_core::event::{Closed, Inspected};
 use quorlock_core::{
     AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, InspectFor, Instant, Keys,
-    LockId, NodeId, NodeSet, RequestError, Ttl, UnknownLock,
-    event::{Closed, Inspected},
+    LockId, NodeSet, RequestError, Ttl, UnknownLock,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -30,6 +30,7 @@ use crate::login::Provider;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
 use crate::metrics::Metrics;
 use crate::mutex::{locked, try_locked};
+use crate::nodes::{AllNames, names_of};
 use crate::relay::Relay;
 use crate::runtime::Runtime;
 use crate::tls::Tls;
@@ -43,9 +44,6 @@ const SEND: Duration = Duration::from_millis(50);
 
 /// The log warns of a key once in each period of this length.
 const WARN_AGAIN: Duration = Duration::from_mins(1);
-
-/// The names of all nodes of a client, in the order of their configuration.
-pub(crate) type AllNames = Arc<Vec<String>>;
 
 /// The changes of a client that callers can wait for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -564,13 +562,6 @@ impl fmt::Debug for ClientState {
             .field("nodes", &self.names())
             .finish_non_exhaustive()
     }
-}
-
-/// The names of all nodes, in the order of their ids.
-fn names_of(core: &CoreClient) -> AllNames {
-    let nodes = (0..).map_while(NodeId::new);
-    let names = nodes.map_while(|node| core.name(node).map(str::to_owned));
-    Arc::new(names.collect())
 }
 
 /// The result of one call of [`ClientState::inspect`], once there is one.

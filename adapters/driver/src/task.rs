@@ -19,7 +19,8 @@ use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant as Monotonic;
 
-use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output, event::Closed};
+use quorlock_core::event::Closed;
+use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output};
 
 use crate::address::Address;
 use crate::connection::Transport;
@@ -27,7 +28,7 @@ use crate::error::LostCause;
 use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
 use crate::log;
-use crate::node_status::NodeStatus;
+use crate::nodes::NodeStatus;
 use crate::runtime::{Timer, TimerThread};
 use crate::shared::{ClientState, Shared};
 use crate::target::Target;

@@ -21,6 +21,7 @@ use futures_rustls::rustls::{
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
+use crate::log;
 use crate::mutex::locked;
 use crate::runtime::{Runtime, Stream, within};
 
@@ -261,7 +262,7 @@ impl<T, const N: usize> PemFiles<T, N> {
         if self.paths.iter().all(|path| path.is_file()) {
             match (self.read)(&self.paths) {
                 Ok(content) => *locked(&self.last) = Arc::new(content),
-                Err(error) => crate::log::guarded(|| {
+                Err(error) => log::guarded(|| {
                     tracing::warn!(%error, files = ?self.paths, "the client keeps its former certificates");
                 }),
             }

@@ -427,7 +427,13 @@ fn modules(package: &Path) -> BTreeMap<String, String> {
 fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<&'a String> {
     let parent = module.rsplit_once("::").map_or("", |(parent, _)| parent);
     let source = |line: &str| {
-        let path = line.strip_prefix("use ")?.replace(';', "::");
+        // code may also name an item by its whole path
+        let is_code = !line.trim_start().starts_with("//");
+        let named = line
+            .find("crate::")
+            .filter(|_| is_code)
+            .and_then(|at| line.get(at..));
+        let path = line.strip_prefix("use ").or(named)?.replace(';', "::");
         let path = match path.split_once("::")? {
             ("crate", _) => path,
             ("super", rest) => format!("{parent}::{rest}"),
