@@ -13,9 +13,8 @@ use quorlock_core::{
 use crate::address::Address;
 use crate::client::Client;
 use crate::clock::CoreClock;
-use crate::connection::Transport;
+use crate::connection::{Login, Provider, Transport};
 use crate::error::{BuildError, SeedFault};
-use crate::login::{Login, Provider};
 use crate::node_url::{NodeUrl, UrlError};
 use crate::runtime::Runtime;
 use crate::shared::ClientState;

@@ -13,8 +13,7 @@ use quorlock_core::{
 };
 use smallvec::SmallVec;
 
-use crate::events::{ClientEvent, Events};
-use crate::metrics::Metrics;
+use crate::events::{ClientEvent, Events, Metrics};
 use crate::nodes::{NodeNames, NodeStatus, NotReady, named};
 use crate::request::Request;
 use crate::runtime::{self, Runtime};

@@ -8,10 +8,11 @@ use core::time::Duration;
 use std::sync::Mutex;
 use std::time::Instant as Monotonic;
 
-use quorlock_core::{Instant, event::Verdict};
+use quorlock_core::Instant;
+use quorlock_core::event::Verdict;
 
-use crate::mutex::locked;
 use crate::runtime::Runtime;
+use crate::watched::locked;
 
 /// If the runtime's clock has lost more than this, the machine was suspended. Smaller differences arise because the system
 /// adjusts the speed of the two clocks in different ways.

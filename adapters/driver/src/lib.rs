@@ -31,23 +31,25 @@ mod guard;
 mod job;
 mod lock_state;
 mod log;
-mod login;
 mod mailbox;
-mod metrics;
-mod mutex;
 mod node_url;
 mod nodes;
-mod relay;
 mod request;
 mod runtime;
-mod sentinels;
 mod shared;
 mod target;
 mod task;
 mod ticket;
-#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+#[cfg(feature = "tls")]
 mod tls;
 mod watched;
+
+#[cfg(not(feature = "tls"))]
+mod tls {
+    /// The settings for TLS. This type has no values, because the feature `tls` is off.
+    #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+    pub enum Tls {}
+}
 
 pub use bytes::Bytes;
 pub use quorlock_core::{
@@ -60,18 +62,16 @@ pub use quorlock_core::{
 pub use crate::address::Address;
 pub use crate::builder::Builder;
 pub use crate::client::{Client, CloseReport, LockStatus, NodeWatch};
+pub use crate::connection::Login;
 pub use crate::error::{AcquireError, BuildError, Lost, LostCause, Refusal, RunError, SeedFault};
-pub use crate::events::{ClientEvent, Events, LockEvent};
+pub use crate::events::{ClientEvent, Events, LockEvent, Metrics};
 pub use crate::guard::{ExtendError, ExtendFailure, Extension, Grant, Guard, LostFuture, Release};
 pub use crate::job::{Job, JobRun, JobTurn, Term};
-pub use crate::login::Login;
-pub use crate::metrics::Metrics;
 pub use crate::node_url::{NodeUrl, UrlError, UrlFault};
 pub use crate::nodes::{NodeNames, NodeStatus, NotReady};
 pub use crate::request::Request;
 pub use crate::runtime::{Runtime, Stream, Task, Timer};
-pub use crate::sentinels::Sentinels;
-pub use crate::target::Target;
+pub use crate::target::{Sentinels, Target};
 pub use crate::ticket::{DetachError, Ticket, TicketError};
 pub use crate::tls::Tls;
 #[cfg(feature = "tls")]

@@ -22,19 +22,15 @@ use quorlock_core::{
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::clock::CoreClock;
-use crate::connection::Transport;
+use crate::connection::{Provider, Transport};
 use crate::error::LostCause;
-use crate::events::{ClientEvent, LockEvent, Readers};
+use crate::events::{ClientEvent, LockEvent, Metrics, Readers};
 use crate::lock_state::{LockProgress, LockState};
-use crate::login::Provider;
-use crate::mailbox::{Inbox, Outcome, Outcomes, Submission};
-use crate::metrics::Metrics;
-use crate::mutex::{locked, try_locked};
+use crate::mailbox::{Inbox, Outcome, Outcomes, Relay, Submission};
 use crate::nodes::{AllNames, names_of};
-use crate::relay::Relay;
 use crate::runtime::Runtime;
 use crate::tls::Tls;
-use crate::watched::{Wakers, Watched, wake};
+use crate::watched::{Wakers, Watched, locked, try_locked, wake};
 
 /// How long the task waits for confirmed releases after the last handle was dropped.
 const FLUSH: Duration = Duration::from_secs(2);

@@ -1,16 +1,58 @@
-//! How a node is found: by its address, or through sentinels.
+//! How a node is found: by its address, or through Redis Sentinel.
+//!
+//! The client asks all sentinels at the same time, and keeps listening to all of them, to notice when another primary takes over. A
+//! single one may be frozen, or may have missed a failover.
 
+use core::cmp::{Ordering, Reverse};
 use core::fmt;
+use core::future::{pending, poll_fn};
 use core::pin::pin;
+use core::task::{Context, Poll, ready};
+use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use bytes::BytesMut;
 use futures_util::future::{Either, select};
+use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
+use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
+use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, Lookups, OnStep, connect};
-use crate::runtime::{Runtime, Stream};
-use crate::sentinels::{NewestPrimary, PrimaryWatch, Sentinels};
+use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
+use crate::watched::locked;
+
+/// How long a sentinel may take to answer, including the lookup of its name and the TLS handshake. By default, the whole
+/// connection to the primary may take a second more.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// When fewer than half of the sentinels have named a primary, the client waits this long for the others.
+const LONG_GRACE: Duration = Duration::from_secs(1);
+
+/// When half of the sentinels have named a primary, the client waits this long for the others.
+const GRACE: Duration = Duration::from_millis(300);
+
+/// When a majority has named the same primary, the client waits only this long. A failover that an operator has ordered may be
+/// known to a single sentinel at first.
+const SHORT_GRACE: Duration = Duration::from_millis(50);
+
+/// A sentinel that has failed is asked again after this time.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// After this time without news, the client asks a sentinel again on a new connection. A firewall may have forgotten the old one.
+const QUIET: Duration = Duration::from_secs(10);
+
+/// The client forgets the newest primary if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
+const REMEMBERED: Duration = Duration::from_secs(30);
+
+/// The size of one read. An answer has a few hundred bytes.
+const CHUNK: usize = 1_024;
+
+/// The most reads in one poll. A sentinel that sends more is dropped, so that it can't block other tasks.
+const READS: usize = 64;
 
 /// How a node is found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +141,463 @@ impl fmt::Display for Target {
         match self {
             Self::Fixed(address) => address.fmt(f),
             Self::Watched(sentinels) => sentinels.fmt(f),
+        }
+    }
+}
+
+/// A primary that Redis Sentinel watches, and the sentinels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sentinels {
+    /// The name that the sentinels use for the primary.
+    pub name: String,
+    /// The addresses of the sentinels. If they name different primaries with the same epoch, the one that most of them name counts,
+    /// and then the order.
+    pub sentinels: Vec<Address>,
+    /// The credentials for the sentinels, if they need any.
+    pub credentials: Option<Credentials>,
+    /// The TLS settings for the primary; `None` for a connection without TLS.
+    pub tls: Option<Tls>,
+}
+
+impl fmt::Display for Sentinels {
+    /// `NAME@FIRST`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        match self.sentinels.first() {
+            Some(first) => write!(f, "@{first}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// What the sentinels say, with the position of each one in [`Sentinels::sentinels`]. It never ends.
+type Answers = SelectAll<BoxStream<'static, (usize, io::Result<NamedPrimary>)>>;
+
+/// A sentinel has named another primary with a lower epoch. It has missed a failover, or was set up anew.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LowerEpoch(String);
+
+/// The primary that the sentinels have named, and the connections on which they will report a new one.
+pub(crate) struct PrimaryWatch {
+    pub(crate) primary: NamedPrimary,
+    /// A sentinel that has named it.
+    pub(crate) named_by: Address,
+    answers: Answers,
+    /// The primary that each sentinel has named last.
+    named: BTreeMap<usize, NamedPrimary>,
+    newest: NewestPrimary,
+}
+
+/// The answer with the highest epoch, and when a sentinel last gave it. Among equal epochs, it is the one that the client has
+/// chosen last. It outlasts connections, so that a client does not return to an old primary only because a stale sentinel answers
+/// first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NewestPrimary {
+    answer: Arc<Mutex<Option<(NamedPrimary, Instant)>>>,
+    /// Until when the client waits for a majority, because a minority has named another primary. With a short connect timeout,
+    /// that takes several attempts.
+    doubt_ends: Arc<Mutex<Option<Instant>>>,
+}
+
+impl NewestPrimary {
+    /// Notes the answer of a sentinel. Fails if it is out of date.
+    fn check(&self, named: NamedPrimary, now: Instant) -> io::Result<NamedPrimary> {
+        let mut newest = locked(&self.answer);
+        newest.take_if(|(_, at)| *at + REMEMBERED <= now);
+        match &*newest {
+            Some((newest, _)) if named != *newest && named.epoch <= newest.epoch => {
+                let is_older = named.epoch.is_some() && named.epoch < newest.epoch;
+                if is_older && named.endpoint != newest.endpoint {
+                    let (old, new) = (&named.endpoint, &newest.endpoint);
+                    let words = format!("it has missed the failover from {old} to {new}");
+                    return Err(io::Error::other(words));
+                }
+            }
+            _ => *newest = Some((named.clone(), now)),
+        }
+        Ok(named)
+    }
+
+    /// Notes the primary that the client has chosen, unless its epoch is lower.
+    fn choose(&self, chosen: &NamedPrimary) {
+        if let Some((newest, _)) = &mut *locked(&self.answer)
+            && chosen.epoch >= newest.epoch
+        {
+            newest.clone_from(chosen);
+        }
+    }
+
+    /// Notes that the client stays with this primary. If the sentinels were set up anew, it gets their lower epoch.
+    fn keep(&self, ours: &mut NamedPrimary) {
+        if let Some((newest, _)) = &*locked(&self.answer)
+            && newest.endpoint == ours.endpoint
+        {
+            ours.epoch = ours.epoch.min(newest.epoch);
+        }
+        // a stale answer may have replaced ours while the other sentinels were silent
+        self.choose(ours);
+    }
+
+    /// `None` if no sentinel has answered so far.
+    fn endpoint(&self) -> Option<Endpoint> {
+        Some(locked(&self.answer).as_ref()?.0.endpoint.clone())
+    }
+}
+
+impl Sentinels {
+    /// Asks all sentinels, and takes the primary with the highest epoch.
+    ///
+    /// # Errors
+    /// No sentinel knows the primary.
+    pub(crate) async fn find(
+        self: &Arc<Self>,
+        runtime: &Arc<dyn Runtime>,
+        newest: &NewestPrimary,
+        lookups: &Lookups,
+    ) -> io::Result<PrimaryWatch> {
+        if self.sentinels.is_empty() {
+            return Err(io::Error::other("no sentinel is given"));
+        }
+        let listen = |(place, address): (usize, &Address)| {
+            let listener = SentinelListener {
+                sentinels: Arc::clone(self),
+                runtime: Arc::clone(runtime),
+                newest: newest.clone(),
+                lookups: lookups.clone(),
+                address: address.clone(),
+                connection: None,
+                must_pause: false,
+            };
+            let next = move |mut listener: SentinelListener| async move {
+                Some(((place, listener.next().await), listener))
+            };
+            stream::unfold(listener, next).boxed()
+        };
+        let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
+        let said = self.first_answers(&**runtime, newest, &mut answers).await;
+        let named = primaries(&said);
+        let Some((named_by, primary)) =
+            best(&named).and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
+        else {
+            let errors = said.values().filter_map(|it| it.as_ref().err());
+            let errors: Vec<_> = errors.map(io::Error::to_string).collect();
+            return Err(io::Error::other(errors.join("; ")));
+        };
+        newest.choose(primary);
+        Ok(PrimaryWatch {
+            primary: primary.clone(),
+            named_by: named_by.clone(),
+            answers,
+            named,
+            newest: newest.clone(),
+        })
+    }
+
+    /// Collects answers until all sentinels have answered or failed, or the client need not wait for the others.
+    async fn first_answers(
+        &self,
+        runtime: &dyn Runtime,
+        newest: &NewestPrimary,
+        answers: &mut Answers,
+    ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
+        let count = self.sentinels.len();
+        let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
+        let mut deadline: Option<Instant> = None;
+        poll_fn(|cx| {
+            while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
+                said.insert(place, answer);
+                if said.len() == count {
+                    return Poll::Ready(());
+                }
+                let named: Vec<&NamedPrimary> = said.values().flatten().collect();
+                if let Some(grace) = grace(&named, count) {
+                    let end = runtime.now() + grace;
+                    deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
+                }
+            }
+            // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
+            let named = primaries(&said);
+            if let Some((_, best)) = best(&named)
+                && newest.endpoint().is_some_and(|it| it != best.endpoint)
+                && 2 * rank(best, &named).1 <= count
+            {
+                let end = *locked(&newest.doubt_ends).get_or_insert(runtime.now() + PATIENCE);
+                return alarm.poll(cx, runtime, deadline.map_or(end, |it| it.max(end)));
+            }
+            deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
+        })
+        .await;
+        *locked(&newest.doubt_ends) = None;
+        said
+    }
+}
+
+/// The answers that name a primary.
+fn primaries(said: &BTreeMap<usize, io::Result<NamedPrimary>>) -> BTreeMap<usize, NamedPrimary> {
+    said.iter()
+        .filter_map(|(place, it)| Some((*place, it.as_ref().ok()?.clone())))
+        .collect()
+}
+
+/// The first answer with the highest [`rank`].
+fn best(named: &BTreeMap<usize, NamedPrimary>) -> Option<(&usize, &NamedPrimary)> {
+    named.iter().min_by_key(|(_, it)| Reverse(rank(it, named)))
+}
+
+/// The epoch of a primary, and how many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can
+/// leave a sentinel with the new epoch and the old primary.
+fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> (Option<u64>, usize) {
+    let votes = named.values().filter(|it| *it == primary).count();
+    (primary.epoch, votes)
+}
+
+/// How long the client waits for the other sentinels after these answers. `None` if no sentinel has named a primary.
+fn grace(named: &[&NamedPrimary], sentinels: usize) -> Option<Duration> {
+    let first = named.first()?;
+    Some(match (2 * named.len()).cmp(&sentinels) {
+        Ordering::Greater if named.iter().all(|it| it == first) => SHORT_GRACE,
+        Ordering::Greater | Ordering::Equal => GRACE,
+        Ordering::Less => LONG_GRACE,
+    })
+}
+
+impl PrimaryWatch {
+    /// Waits until a sentinel names another primary, and returns an error that says so. The new primary must have a higher
+    /// [`rank`], or a sentinel that named ours must have changed its answer. Any other sentinel has probably missed a failover.
+    pub(crate) async fn moved(&mut self) -> io::Error {
+        // whether a sentinel has given up our primary, and none has named it since
+        let mut is_given_up = false;
+        while let Some((place, answer)) = self.answers.next().await {
+            let is_ours = |it: &NamedPrimary| it.endpoint == self.primary.endpoint;
+            let had_named_ours = self.named.get(&place).is_some_and(is_ours);
+            let named = match answer {
+                Ok(named) => named,
+                Err(error) => {
+                    // A lower epoch counts only after `REMEMBERED`. By then, another sentinel may be the first to answer.
+                    is_given_up |= had_named_ours && error.downcast::<LowerEpoch>().is_ok();
+                    continue;
+                }
+            };
+            self.named.insert(place, named.clone());
+            let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
+            let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
+            if is_ours(&named) {
+                is_given_up = false;
+            } else if is_better || had_named_ours || is_reset {
+                self.newest.choose(&named);
+                let primary = named.endpoint;
+                return io::Error::other(format!("the sentinels report a new primary: {primary}"));
+            }
+            self.newest.keep(&mut self.primary);
+        }
+        pending().await
+    }
+}
+
+/// Keeps a connection to one sentinel.
+struct SentinelListener {
+    sentinels: Arc<Sentinels>,
+    runtime: Arc<dyn Runtime>,
+    newest: NewestPrimary,
+    lookups: Lookups,
+    address: Address,
+    /// The open connection, and the primary that the sentinel has named on it.
+    connection: Option<(SentinelConnection, Endpoint)>,
+    must_pause: bool,
+}
+
+struct SentinelConnection {
+    stream: Box<dyn Stream>,
+    sentinel: Sentinel,
+    input: BytesMut,
+}
+
+impl SentinelListener {
+    /// Waits for a message about a failover, or for a long silence. Then asks on a new connection, to learn the exact epoch.
+    async fn next(&mut self) -> io::Result<NamedPrimary> {
+        let runtime = Arc::clone(&self.runtime);
+        if let Some((mut connection, former)) = self.connection.take() {
+            self.must_pause = match connection.message(&*runtime).await {
+                Ok(named) => named.endpoint == former,
+                Err(error) => error.kind() != io::ErrorKind::TimedOut,
+            };
+        }
+        if self.must_pause {
+            // a sentinel may end each connection at once, or repeat its message without end
+            runtime.timer(runtime.now() + PAUSE).await;
+        }
+        let answer = within(&*runtime, PATIENCE, self.ask()).await.flatten();
+        self.must_pause = answer.is_err();
+        let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
+        let named = answer.map_err(|error| io::Error::other(explain(error)))?;
+        let checked = self.newest.check(named, runtime.now());
+        checked.map_err(|error| io::Error::other(LowerEpoch(explain(error))))
+    }
+
+    async fn ask(&mut self) -> io::Result<NamedPrimary> {
+        let mut sentinel = Sentinel::new(self.sentinels.name.as_str());
+        if let Some(credentials) = &self.sentinels.credentials {
+            sentinel = sentinel.with_credentials(credentials.clone());
+        }
+        let mut stream = match connect(&self.runtime, &self.lookups, &self.address, &|_| ()).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                return Err(self.explain(&sentinel, error));
+            }
+            connected => connected?,
+        };
+        let mut output = BytesMut::new();
+        sentinel.encode(&mut output);
+        // if the sentinel has hung up, the read fails too, and it may find the reason first
+        let _ = write_all(&mut *stream, &output).await;
+        let mut connection = SentinelConnection {
+            stream,
+            sentinel,
+            input: BytesMut::new(),
+        };
+        let answer = poll_fn(|cx| connection.poll_said(cx)).await;
+        let primary = answer.map_err(|error| self.explain(&connection.sentinel, error))?;
+        self.connection = Some((connection, primary.endpoint.clone()));
+        Ok(primary)
+    }
+
+    /// If the sentinel has hung up before it named a primary, returns the likely reason instead of the error of the socket.
+    fn explain(&self, sentinel: &Sentinel, error: io::Error) -> io::Error {
+        // an error without a text comes from the socket
+        if error.get_ref().is_some() {
+            return error;
+        }
+        match (sentinel.refusal(), &self.address) {
+            (Some(refusal), _) => io::Error::other(refusal.to_string()),
+            (None, _) if self.newest.endpoint().is_some() => {
+                io::Error::other(format!("it hung up ({error})"))
+            }
+            (None, Address::Tcp { tls: None, .. }) => io::Error::other(format!(
+                "it hung up ({error}). Ports with TLS do so: write rediss+sentinel:// in the URL"
+            )),
+            (None, _) => error,
+        }
+    }
+}
+
+impl SentinelConnection {
+    /// Waits for a message about a failover. Times out after [`QUIET`], or after [`PAUSE`] if the user may not subscribe.
+    async fn message(&mut self, runtime: &dyn Runtime) -> io::Result<NamedPrimary> {
+        match within(runtime, PAUSE, poll_fn(|cx| self.poll_said(cx))).await {
+            Err(_) if self.sentinel.reports_changes() => {
+                let rest = QUIET.saturating_sub(PAUSE);
+                within(runtime, rest, poll_fn(|cx| self.poll_said(cx))).await?
+            }
+            said => said?,
+        }
+    }
+
+    /// Reads until the sentinel has named the address of the primary.
+    fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<NamedPrimary>> {
+        let mut chunk = [0; CHUNK];
+        for _ in 0..READS {
+            let len = ready!(self.stream.poll_read(cx, &mut chunk))?;
+            if len == 0 {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+            self.input
+                .extend_from_slice(chunk.get(..len).unwrap_or(&chunk));
+            match self.sentinel.receive(&mut self.input) {
+                Ok(None) => {}
+                Ok(Some(primary)) => return Poll::Ready(Ok(primary)),
+                Err(SentinelError::Refused(error)) if error.code() == "NOAUTH" => {
+                    let words =
+                        "it needs a password: add sentinel_password=.. to the query of the URL";
+                    return Poll::Ready(Err(io::Error::other(words)));
+                }
+                Err(error) => return Poll::Ready(Err(io::Error::other(error))),
+            }
+        }
+        Poll::Ready(Err(io::Error::other("it sends more than a sentinel does")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_lower_epoch_counts_only_after_the_higher_one_is_forgotten() {
+        let (newest, start) = (NewestPrimary::default(), Instant::now());
+        for (second, port, epoch, counts) in [
+            (0, 2, Some(5), true),
+            (1, 1, Some(4), false),
+            (2, 1, None, true),
+            (10, 2, Some(5), true),
+            (20, 2, Some(0), true),
+            (39, 1, Some(4), false),
+            (40, 1, Some(0), true),
+        ] {
+            let endpoint = Endpoint::new("primary", port);
+            let now = start + Duration::from_secs(second);
+            let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
+            assert_eq!(checked.is_ok(), counts, "after {second} s");
+        }
+    }
+
+    /// Sentinels 1 and 2 have named our primary. After the answers in the table, sentinel 0 names another one with a lower epoch.
+    #[test]
+    fn a_lower_epoch_ends_a_connection_only_if_a_sentinel_has_given_up_its_primary() {
+        let named = |port| NamedPrimary {
+            endpoint: Endpoint::new("primary", port),
+            epoch: Some(port.into()),
+        };
+        let lower = || Err(io::Error::other(LowerEpoch(String::new())));
+        for (mut said, moves) in [
+            (vec![(1, lower())], true),
+            (vec![(1, lower()), (2, Ok(named(2)))], false),
+            (vec![(0, lower())], false),
+            (vec![(1, Err(io::Error::other("silent")))], false),
+        ] {
+            let case = format!("{said:?}");
+            said.push((0, Ok(named(1))));
+            let mut watch = PrimaryWatch {
+                primary: named(2),
+                named_by: Address::Unix("sentinel".into()),
+                answers: Answers::from_iter([stream::iter(said).boxed()]),
+                named: [(1, named(2)), (2, named(2))].into(),
+                newest: NewestPrimary::default(),
+            };
+            assert_eq!(watch.moved().now_or_never().is_some(), moves, "{case}");
+        }
+    }
+
+    /// The sentinels are set up anew while the client stays connected to the primary of epoch 5.
+    #[test]
+    fn a_connection_does_not_keep_an_old_epoch_alive() {
+        let (newest, start) = (NewestPrimary::default(), Instant::now());
+        let named = |port, epoch| NamedPrimary {
+            endpoint: Endpoint::new("primary", port),
+            epoch: Some(epoch),
+        };
+        let mut ours = named(1, 5);
+        for (second, epoch) in [(0, 5), (10, 0), (20, 0), (30, 0), (40, 0)] {
+            let now = start + Duration::from_secs(second);
+            assert!(newest.check(named(1, epoch), now).is_ok());
+            newest.keep(&mut ours);
+        }
+        let failover = newest.check(named(2, 1), start + Duration::from_secs(41));
+        assert!(failover.is_ok(), "{failover:?}");
+    }
+
+    #[test]
+    fn among_equal_epochs_a_primary_is_remembered_while_a_sentinel_names_it() {
+        for epoch in [None, Some(5)] {
+            let (newest, start) = (NewestPrimary::default(), Instant::now());
+            for (second, port, remembered) in [(0, 2, 2), (10, 2, 2), (39, 1, 2), (40, 1, 1)] {
+                let endpoint = Endpoint::new("primary", port);
+                let now = start + Duration::from_secs(second);
+                assert!(newest.check(NamedPrimary { endpoint, epoch }, now).is_ok());
+                let remembered = Some(Endpoint::new("primary", remembered));
+                assert_eq!(newest.endpoint(), remembered, "after {second} s");
+            }
         }
     }
 }

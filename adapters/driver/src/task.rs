@@ -108,7 +108,7 @@ struct Effects {
     events: Vec<(Event, Option<Arc<LockState>>)>,
     losses: Vec<(Keys, LostCause)>,
     wakers: Wakers,
-    /// Callers that wait for a grant. The [`relay`](crate::relay) wakes them first, because their leases are running.
+    /// Callers that wait for a grant. The [`Relay`](crate::mailbox::Relay) wakes them first, because their leases are running.
     granted: Wakers,
     /// Callers that wait for a release.
     released: Wakers,

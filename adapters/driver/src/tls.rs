@@ -22,8 +22,8 @@ use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::log;
-use crate::mutex::locked;
 use crate::runtime::{Runtime, Stream, within};
+use crate::watched::locked;
 
 /// How long the TLS handshake may take. A server without TLS may never answer it.
 const PATIENCE: Duration = Duration::from_secs(3);

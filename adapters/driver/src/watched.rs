@@ -1,14 +1,26 @@
-//! A value that futures can wait on.
+//! How threads share a value: mutexes, and values that futures can wait on.
 
-use core::fmt;
 use core::future::{Future, poll_fn};
-use core::mem;
 use core::task::{Context, Poll, Waker};
-use std::sync::{Mutex, MutexGuard};
+use core::{fmt, mem};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 use smallvec::SmallVec;
 
-use crate::mutex::locked;
+/// Locks a mutex, even if it is poisoned. Our own code does not panic under a mutex, but the socket of a runtime may. Even then,
+/// the core can end all locks by its timers.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Like [`locked`], but `None` if another thread holds the mutex.
+pub(crate) fn try_locked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    match mutex.try_lock() {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(error)) => Some(error.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
+    }
+}
 
 /// Tasks to wake. Usually one or two.
 pub(crate) type Wakers = SmallVec<[Waker; 2]>;

@@ -415,7 +415,7 @@ fn modules(package: &Path) -> BTreeMap<String, String> {
         let parts = parts.filter(|part| !["mod", "lib", "main"].contains(part));
         let name = parts.fold("crate".to_owned(), |name, part| name + "::" + part);
         let code = read(&file).split("#[cfg(test)]").next()?.to_owned();
-        (!name.ends_with("_tests")).then_some((name, code))
+        Some((name, code))
     };
     rust_files(&sources)
         .into_iter()
@@ -507,9 +507,9 @@ fn each_type_has_a_name_of_its_own() {
     let mut packages = product_packages();
     packages.retain(|package| !package.starts_with(root().join("tests")));
     let modules = packages.iter().flat_map(|package| modules(package));
-    // a build has either `tls` or `no_tls`
-    for (_, code) in modules.filter(|(name, _)| name != "crate::no_tls") {
-        for line in code.lines() {
+    for (_, code) in modules {
+        // this stands in for the type of the same name if the feature `tls` is off
+        for line in code.lines().filter(|line| line.trim() != "pub enum Tls {}") {
             let words = line.split(|it: char| !it.is_alphanumeric() && it != ')');
             let mut words = words.skip_while(|word| ["pub", "crate)", "super)"].contains(word));
             if let (Some("enum" | "struct" | "trait" | "type"), Some(name)) =
