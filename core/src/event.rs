@@ -171,8 +171,8 @@ pub enum LeaseLostCause {
     /// A renewal found that the nodes that still have the key are too few for a quorum. The key was deleted, or nodes have lost
     /// their data. The client reports this at once, because another client may get the lock before the end of validity.
     KeyMissing,
-    /// A renewal found the key of another owner on a quorum of nodes. The client reports this at once, because that owner now
-    /// holds the lock.
+    /// A renewal found keys of other owners on a quorum of nodes. The client reports this at once, because another owner may hold
+    /// the lock now.
     Overtaken,
 }
 

@@ -1,6 +1,6 @@
-//! Counting votes: how many are needed, and whether the vote is decided.
+//! Counting votes: how many are needed, and whether they are enough.
 //!
-//! A vote is pending, won or lost, as in raft-rs.
+//! A decision is pending, won or lost, as in raft-rs.
 
 use core::fmt;
 
@@ -55,12 +55,12 @@ impl fmt::Display for Quorum {
     }
 }
 
-/// The state of a vote.
+/// What the votes so far decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Decision {
     /// Too few nodes can still vote yes.
     Lost,
-    /// The vote is open.
+    /// Further votes can change the result.
     Pending,
     /// Enough nodes have voted yes.
     Won,
@@ -78,7 +78,7 @@ impl Group {
         Self { voters, needed }
     }
 
-    /// Decides a vote of this group: `yes` and `no` are the nodes that have voted.
+    /// Counts the votes of this group: `yes` and `no` are the nodes that have voted.
     pub(crate) const fn decide(self, yes: NodeSet, no: NodeSet) -> Decision {
         if yes.len() >= self.needed {
             Decision::Won

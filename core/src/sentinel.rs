@@ -30,7 +30,7 @@ const SWITCHES: &str = "+switch-master";
 /// other replicas follow, which may take minutes.
 const PROMOTIONS: &str = "+promoted-slave";
 
-/// The longest answer of a sentinel has about 25 fields.
+/// The longest reply of a sentinel has about 25 fields.
 const LIMITS: DecodeLimits = DecodeLimits {
     depth: 2,
     elements: 256,
@@ -205,7 +205,7 @@ impl Sentinel {
     }
 }
 
-/// Reads the answer to `SENTINEL MASTER`, in which names and values alternate.
+/// Reads the reply to `SENTINEL MASTER`, in which names and values alternate.
 fn epoch(reply: Value<'_>) -> Option<u64> {
     let mut words = items(reply).ok()?.map(text);
     while words.next()? != Some("config-epoch") {
@@ -214,7 +214,7 @@ fn epoch(reply: Value<'_>) -> Option<u64> {
     words.next()??.parse().ok()
 }
 
-/// Reads the answer to `get-master-addr-by-name`.
+/// Reads the reply to `get-master-addr-by-name`.
 fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
     if reply == Value::Null {
         return Err(SentinelError::UnknownName(name.into()));

@@ -118,7 +118,7 @@ impl Builder {
         self
     }
 
-    /// Sets how the client notices nodes that have lost their locks (default: by the uptime of their servers). All clients must
+    /// Sets how the client notices nodes that have lost their keys (default: by the uptime of their servers). All clients must
     /// use the same check.
     #[must_use]
     pub const fn restart_check(mut self, restart_check: RestartCheck) -> Self {
@@ -127,7 +127,7 @@ impl Builder {
     }
 
     /// Sets the longest lease that any client may ask for (default 10 s). All clients must use the same value. A node that may
-    /// have lost its locks does not vote for this long. A server that was just started is such a node.
+    /// have lost its keys does not vote for this long. A server that was just started is such a node.
     #[must_use]
     pub const fn max_ttl(mut self, max_ttl: Ttl) -> Self {
         self.config.max_ttl = max_ttl;

@@ -235,7 +235,7 @@ impl CoreClient {
         } else {
             self.want_slots_later();
         }
-        // A map ends the wait of all seeds. If this node has sent none, the locks ask it, and follow its redirects.
+        // With a map, the locks may use all ready seeds. Without one, they may use only this node, and follow its redirects.
         for other in self.locks.cx.nodes.members {
             let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
             if is_new && (other == node || !self.waits_for_map(other)) {

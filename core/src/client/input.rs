@@ -145,7 +145,7 @@ struct Found {
     refused: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
     out_of_step: Option<Problem>,
-    /// The requests of those replies. They count as lost with the connection.
+    /// The requests of those replies. They get the answer `ConnectionLost`.
     ignored: Vec<NodeRequest>,
 }
 
@@ -222,7 +222,7 @@ impl Reader<'_> {
             let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
             if leads_nowhere {
-                // a release is repeated only after an error of the server
+                // only an error of the server makes a release try again after a pause
                 let error = if command.operation == Operation::Release || command.release.is_some()
                 {
                     CommandError::Refused(ServerError::new(b"TRYAGAIN no address for this slot"))
@@ -311,8 +311,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Notes that the connection must end if the node is busy, loading or a replica. Otherwise each new lock would leave a release
-    /// that the node refuses again and again.
+    /// Notes that the connection must end if the node runs a long script, is loading, or is a replica. Otherwise each new lock
+    /// would leave a release that the node refuses again and again.
     fn note_refusal(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
         if error.is_outage() {

@@ -179,7 +179,7 @@ impl CoreClient {
         self.locks.cx.topology.voters(key)
     }
 
-    /// Whether the owner of each hash slot is known. True without a cluster.
+    /// Whether the primary of each hash slot is known. True without a cluster.
     #[must_use]
     pub fn knows_all_slots(&self) -> bool {
         self.locks.cx.topology.knows_all_slots()
@@ -216,8 +216,8 @@ impl CoreClient {
         self.locks.table.is_granted(lock.0)
     }
 
-    /// Whether any lock is being acquired. Waiters pause for less than a millisecond, so a loop gains from exact timers while this
-    /// is true.
+    /// Whether any lock is being acquired. A waiter may pause for less than a millisecond, so a loop gains from exact timers
+    /// while this is true.
     #[must_use]
     pub fn is_acquiring(&self) -> bool {
         self.locks.table.is_acquiring()
@@ -817,7 +817,7 @@ impl CoreClient {
         self.want_slots_later();
     }
 
-    /// Reports these requests as lost.
+    /// Answers these commands with `ConnectionLost`.
     fn drop_requests(&mut self, node: NodeId, unanswered: impl Iterator<Item = NodeRequest>) {
         for request in unanswered {
             match request {

@@ -12,7 +12,7 @@ pub(crate) struct Redirect {
     pub(crate) slot: HashSlot,
     /// The node to ask.
     pub(crate) to: Endpoint,
-    /// `ASK`: the slot is still moving. Ask the other node this time only, after `ASKING`. Without it, the slot has moved.
+    /// True for `ASK`: the slot is still moving, so ask the other node this time only, after `ASKING`. False for `MOVED`.
     pub(crate) asking: bool,
 }
 

@@ -84,7 +84,7 @@ fn before_two_zeros(crc: u16) -> u16 {
     })
 }
 
-/// The primary of each slot, with one word for each slot. So it takes one step to look up a primary, or to learn a `MOVED`.
+/// The primary of each slot, with one entry for each slot. So it takes one step to look up a primary, or to learn a `MOVED`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SlotMap {
     primaries: Vec<Option<NodeId>>,

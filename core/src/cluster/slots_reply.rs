@@ -1,4 +1,4 @@
-//! The answer to `CLUSTER SLOTS`: which primary has which slots.
+//! The reply to `CLUSTER SLOTS`: which primary has which slots.
 //!
 //! The client uses `CLUSTER SLOTS` instead of the newer `CLUSTER SHARDS`. All versions since 3.0 have it, it looks the same in
 //! both protocols, and the first node of a range is the primary.
@@ -34,7 +34,8 @@ pub(crate) struct SlotsReply {
     pub(crate) ids: BTreeSet<Vec<u8>>,
 }
 
-/// Reads the answer of a node that was reached at `asked`; `None` if it makes no sense. Each entry is `[first, last, primary, replica..]`.
+/// Reads the reply of a node that was reached at `asked`; `None` if it makes no sense. Each entry is `[first, last, primary,
+/// replica..]`.
 pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
     let mut found = SlotsReply::default();
     let mut ranges = Vec::new();

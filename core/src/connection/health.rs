@@ -25,7 +25,7 @@ const LAST_CHANCE: Duration = Duration::from_millis(100);
 /// How long a client and a server may disagree about a password that is being changed.
 const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
 
-/// What a client sends over a connection.
+/// What a command on a connection is for. The session returns this tag with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
     /// `AUTH` on a connection that is in use.
@@ -44,7 +44,7 @@ pub(crate) enum NodeRequest {
     Unchecked,
 }
 
-/// The connection to one node, with the attempts to replace it.
+/// The session with one node, and the state of its present connection. A link outlives its connections.
 #[derive(Debug)]
 pub(crate) struct Link {
     /// The present connection, or the last one; `None` before the first one.
@@ -61,7 +61,7 @@ pub(crate) struct Link {
     pub(crate) next_login: Option<Credentials>,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
     pub(crate) credentials_change: bool,
-    /// When the last connection ended that the server had accepted.
+    /// The end of the last connection that completed its handshake.
     last_accepted: Option<Instant>,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,

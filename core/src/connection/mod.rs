@@ -27,7 +27,7 @@ use crate::wire::server_error::ServerError;
 /// and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
 const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 
-/// The state of one connection, from its first byte to its last.
+/// Encodes and decodes for one node, on one connection at a time. [`open`](Self::open) starts the next connection.
 pub struct Session<T> {
     config: NodeConfig,
     pub(crate) needs: Needs,
@@ -424,7 +424,7 @@ impl<T> fmt::Debug for Session<T> {
     }
 }
 
-/// Reads a push: a message, or the answer to a subscription, which is in its place among the replies. Ignores other pushes, such
+/// Reads a push: a message, or the answer to a subscription, which arrives in order with the replies. Ignores other pushes, such
 /// as the invalidation of a cached key.
 fn read_push<T>(
     queue: &mut VecDeque<Expected<T>>,

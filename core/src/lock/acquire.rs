@@ -240,8 +240,8 @@ impl Acquisition {
 
     /// Asks every node that can vote, all at the same time.
     ///
-    /// If the nodes are busy, the lock first waits for capacity. Otherwise each node would refuse the commands of other locks, and the
-    /// nodes would spend their time on rounds that can't win.
+    /// If the nodes are busy, the lock first waits for capacity. Otherwise the client would have to leave out overloaded nodes,
+    /// and the other nodes would spend their time on rounds that can't win.
     pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
         self.ask_nodes_until(cx, ends)
@@ -348,8 +348,8 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// Hands the lock over on the nodes that were not sent the release yet, and returns these nodes. For several keys and for
-    /// requests that must respect a fair queue, there is no such script: the nodes get the release first, and then the acquire.
+    /// Sends `handover.lua` to the `asked` nodes that still need the release, and returns them. That script can't handle several
+    /// keys or a fair queue. In those cases, sends only the release and returns no nodes; the acquire follows.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -505,7 +505,7 @@ impl Acquisition {
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
-                // a late answer to an earlier round would only show that the node is slow
+                // the node has answered the open round, so it is not late; an answer to an earlier round would not show that
                 cx.nodes.late.remove(node);
                 if answer.as_ref().is_err_and(CommandError::wants_script)
                     && round.reloaded.insert(node)
@@ -625,7 +625,7 @@ impl Acquisition {
         }
     }
 
-    /// Ends the round if its vote is decided, or if another client should go on.
+    /// Ends the round if it is decided, or if another client should go on.
     fn decide(&mut self, cx: &mut Context) -> Next {
         let State::Acquiring(round) = &self.state else {
             return Next::Stay;
@@ -952,8 +952,8 @@ impl Acquisition {
     }
 }
 
-/// Whether a lost round stays open, because it needs nodes whose clocks seem wrong. Nodes that are still connecting may show that
-/// these clocks are right.
+/// Whether a round stays open although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
+/// still connecting may show that these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
     if round.awaited.is_empty() {
         return false;
@@ -1022,7 +1022,7 @@ impl Acquisition {
         Some(self.decide(cx))
     }
 
-    /// Whether a lost round stays open, because other nodes of a cluster may still give it a voter.
+    /// Whether a round stays open although it can't win at present. Other nodes of a cluster may still give it a voter.
     fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
         if !cx.topology.is_cluster() {
             return false;

@@ -60,7 +60,7 @@ pub(crate) struct Context {
     pub(crate) events: VecDeque<Event>,
     /// How long the last decided round took, without its wait for connections.
     pub(crate) round_took: Duration,
-    /// How much later than our clock the clock of a server may reach a deadline.
+    /// A server's clock may reach a deadline this much later than ours.
     deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
     owners: u64,
@@ -137,7 +137,8 @@ impl Context {
         self.round_took.min(self.config.timing.retry.first)
     }
 
-    /// When a head start for other clients ends. It is at least the longest pause with which they react to a release on all nodes.
+    /// The end of a head start that begins now. The head start lasts at least as long as the longest pause of a rival after all
+    /// nodes have reported a release.
     pub(crate) fn head_start(&mut self) -> Instant {
         self.now + self.random.jitter(self.round_time() * HEAD_START)
     }
@@ -187,8 +188,8 @@ impl Context {
         }
     }
 
-    /// Locks start no rounds while this many commands are unsent, or this many are unanswered. Both together are half of
-    /// [`Limits::in_flight`](crate::Limits), the most that acquires may use.
+    /// A quarter of [`Limits::in_flight`](crate::Limits). No round starts while this many commands are unsent. A node is busy if
+    /// about this many are unanswered. Both together are half of the limit, the most that acquires may use.
     pub(crate) fn batch(&self) -> usize {
         self.config.limits.in_flight / 4
     }
@@ -282,7 +283,7 @@ impl Context {
         self.settle_release(id);
     }
 
-    /// Whether the last release is for these keys, and no node has confirmed it yet.
+    /// Whether the last release is for these keys, and no node has answered `Released` yet.
     pub(crate) fn is_releasing(&self, keys: &Keys) -> bool {
         let last = self.last_release.and_then(|id| self.releases.get(id));
         last.is_some_and(|it| it.released.is_empty() && it.keys == *keys)
@@ -317,8 +318,8 @@ impl Context {
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
     }
 
-    /// The nodes that do not get the mark of a job. A mark waits a minute for a node that is down or silent. If many releases are
-    /// open, only nodes that `may_hold` our key are worth the wait.
+    /// The nodes that do not get the mark of a job; usually none. A release waits a minute for a node that is down or silent. So
+    /// if many releases are open, leaves out such nodes, unless they `may_hold` our key or a quorum needs them.
     pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
         let absent = group
             .voters
@@ -444,7 +445,7 @@ impl Context {
         }
     }
 
-    /// In a cluster, sends a release to the node that now has the slot, unless an answer to it is open. A slot moves together
+    /// In a cluster, sends a release to the node that now has the slot, unless a node still owes an answer. A slot moves together
     /// with its keys.
     pub(crate) fn retarget_release(&mut self, id: Id) {
         let connected = self.nodes.connected;

@@ -99,8 +99,8 @@ impl Counters {
         target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
     }
 
-    /// If every quorum has a counter that is far ahead of the clocks, the counter that all nodes must catch up with. That is the
-    /// lowest one that gives a quorum, or one a little above it. A single node may be wrong, so it adds at most [`longest_lead`].
+    /// The counter that the next token must pass. `None` unless at least two nodes have counters far ahead of the clocks, and
+    /// every quorum has one of these nodes. A single node may be wrong, so it can raise the result by at most [`longest_lead`].
     fn catch_up_target(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);

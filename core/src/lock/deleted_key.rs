@@ -98,8 +98,8 @@ impl FormerOwner {
         !self.deleted_on.is_empty() && self.notices_by > now
     }
 
-    /// How much longer the waiter must wait for the owner, although this round has won. `None` if it need not wait, as when a
-    /// quorum of the granting nodes had no deleted key. Each further answer may complete that quorum.
+    /// How much longer the waiter must wait for the former owner, although this round has won. `None` if it need not wait. It
+    /// need not if the grants are a quorum without the nodes in `deleted_on`. A later grant may complete that quorum.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
         let needs_deleted = round.granted.difference(self.deleted_on).len() < round.group.needed;
         let waits = round.decision() == Decision::Won && needs_deleted && self.notices_by > now;

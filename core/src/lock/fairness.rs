@@ -45,10 +45,10 @@ impl Fairness {
         place: Duration::from_secs(1),
     };
 
-    /// The shortest place: a place of zero would end before it is taken.
+    /// The shortest time for which a place may last.
     const SHORTEST: Duration = Duration::from_millis(10);
 
-    /// The length of a place, if it is too short.
+    /// How long a place lasts, if that is too short.
     pub(crate) fn short_place(self) -> Option<Duration> {
         match self {
             Self::Off => None,
@@ -75,7 +75,7 @@ impl FairQueue {
         }
     }
 
-    /// Appends the waiter, and the length of its place in milliseconds.
+    /// Appends the waiter, and how many milliseconds its place lasts.
     pub(crate) fn encode_place(self, out: &mut BytesMut) {
         self.encode_waiter(out);
         encode::bulk_integer(

@@ -25,7 +25,7 @@ pub(crate) struct History {
     pub(super) refusals: Refusals,
     /// Why nodes could not vote in the last lost round.
     pub(super) outages: Refusals,
-    /// The last grant of each node that too few replicas got.
+    /// For each node, the last grant that reached too few replicas.
     pub(super) unreplicated: Refusals,
     pub(super) former_owner: FormerOwner,
     pub(super) counters: Counters,
@@ -67,8 +67,9 @@ impl History {
             || self.has_lacked_capacity(cx, round)
     }
 
-    /// Whether the round was lost because this client did not send its commands to full nodes. A round starts only if there is
-    /// capacity, but that may be gone when it needs a script. If a node has shown another owner, a new round is probably in vain.
+    /// Whether the round was lost because this client did not send its commands to overloaded nodes. A round starts only if there
+    /// is capacity, but that may be gone when it needs a script. If a node has shown another owner, a new round is probably in
+    /// vain.
     fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
         let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let full = self.refusers(round, is_full).union(cx.busy);

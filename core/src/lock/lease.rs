@@ -179,8 +179,8 @@ impl Renewal {
         }
     }
 
-    /// Opens the vote again, and returns the `connected` nodes to ask: those that have failed, and those that were busy with the
-    /// previous renewal and have answered it since.
+    /// Opens the renewal again, and returns the `connected` nodes to ask: those that have failed, and those that were busy with
+    /// the previous renewal and have answered it since.
     const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
         let free = self.asked_later.difference(renewing);
         let again = self.failed.union(free).intersection(connected);
@@ -389,7 +389,8 @@ impl Lease {
         });
         release.queue = self.upkeep.places.map(|places| Box::new(places.queue));
         if let Some(until) = done_until {
-            // nodes that have not granted the lock need the mark as well, because others may lose it
+            // nodes that have not granted the lock need the mark as well, because the nodes that have granted it may lose their
+            // data
             let group = cx.group(&self.keys, self.may_hold);
             let left_out = cx.left_out_of_mark(group, self.may_hold);
             let replicated_on = cx
@@ -422,7 +423,7 @@ impl Lease {
         self.keys_end = self.keys_end.max(until);
     }
 
-    /// The renewal, if its vote is open.
+    /// The renewal, if it is not decided yet.
     fn open_renewal(&mut self) -> Option<&mut Renewal> {
         let is_open = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
         self.upkeep.0.as_mut()?.renewal.as_mut().filter(is_open)
@@ -436,7 +437,8 @@ impl Lease {
         let group = cx.group(&self.keys, connected);
         self.attempt += 1;
         cx.renewals.waiting.forget(self.id.index());
-        // no node shortens the lease, so it lasts at least for what is left
+        // a node never shortens a lease, so the keys last at least for the rest of the longest lease that the caller has asked
+        // for
         let left = Ttl::nearest(self.wanted_until.duration_since(cx.now));
         self.wanted_until = self.wanted_until.max(cx.keys_end(ttl));
         // a node that has not answered may still start a lease of the former length
@@ -594,7 +596,7 @@ impl Lease {
         let is_confirmed =
             |it: &mut Renewal| it.outcome == Decision::Won && it.renewed == it.group.voters;
         if self.upkeep.renewal.take_if(is_confirmed).is_some() {
-            // nodes answer in order, so no answer to the acquire or to a repair is open any more
+            // nodes answer in order, so they have answered the acquire and all repairs
             self.upkeep.asked_again = NodeSet::EMPTY;
             self.upkeep.reloaded = NodeSet::EMPTY;
         }
@@ -770,7 +772,7 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
             self.renew_soon(cx);
-            // 1 ms between locks is enough, so a client with few locks renews sooner
+            // renew even sooner if the lock has a low index: 1 ms between two locks is enough to spread them
             self.renew_by(cx.now + Duration::from_millis(self.id.index() as u64));
         }
     }

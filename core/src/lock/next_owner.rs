@@ -10,7 +10,7 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting hosts look for the
+/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting clients look for the
 /// mark only once a second, or twice in its span, and run the job again if they miss it.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
@@ -73,7 +73,8 @@ impl NextOwner {
         self.is_mark() && self.until > now
     }
 
-    /// The handover of the key of `from`, and those of `nodes` that get it. The other nodes only have to delete the key.
+    /// The command that gives the key of `from` to the next owner, and the nodes that get this command. The rest of `nodes` only
+    /// delete the key.
     pub(super) fn handover(
         &self,
         now: Instant,
@@ -94,7 +95,7 @@ impl NextOwner {
             .then_some((Instruction::HandOver { from, to, adopts }, nodes))
     }
 
-    /// A node has answered the handover. If it already had a mark, it grants, and also answers that another owner has the key.
+    /// A node has answered the handover. If the node already had a mark, `acquired` is `Granted` and `released` is `HeldByOther`.
     pub(super) fn on_handover(
         &mut self,
         nodes: &mut Nodes,

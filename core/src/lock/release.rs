@@ -46,7 +46,7 @@ pub(crate) struct PendingRelease {
     /// The next waiter of this client, which this release adds to the fair queue. A repeated release does not add it, because the
     /// waiter may have given up since.
     pub(crate) successor: Option<Box<FairQueue>>,
-    /// Every node that may have our key.
+    /// The nodes that the release is for: those that may have our key, or all voters for a mark.
     pub(crate) asked: NodeSet,
     /// Nodes that certainly had our key.
     pub(crate) held: NodeSet,
@@ -141,8 +141,9 @@ impl PendingRelease {
         self.asked = voters;
         self.unsent = voters.difference(left_out);
         if let Some(report_to) = &mut self.report_to {
-            // A lost mark repeats the job, and the caller may exit after the report. So wait while our key keeps other hosts away,
-            // but no longer: a later answer may show the mark of a second run, which looks like ours.
+            // Without the mark, another client runs the job again, and the caller may exit after the report. So wait as long as
+            // our key keeps other clients away. Do not wait longer: a later answer may show the mark of a second run, which looks
+            // like ours.
             let latest = mark.until.min(now + MARK_TIMEOUT);
             report_to.report_by = report_to.report_by.max(latest).min(valid_until);
         }
@@ -374,8 +375,8 @@ impl PendingRelease {
         Some(verdict)
     }
 
-    /// Does not repeat the release on nodes that have not granted the lock, if no caller waits and these nodes are no quorum.
-    /// Notes these nodes as unconfirmed, and also those that were left out of a mark.
+    /// If no caller waits and fewer than a quorum of nodes still need the release, repeats it only on nodes that have granted the
+    /// lock. Notes the nodes that it gives up as unconfirmed, and also those that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.unconfirmed().len() < self.needed {
@@ -389,8 +390,8 @@ impl PendingRelease {
         }
     }
 
-    /// The release that takes a waiter out of the fair queues, if it may have a place there. Nodes that are not `connected` are
-    /// left out: the place ends before they are connected.
+    /// The release that takes a waiter out of the fair queues, if it may have a place there. It leaves out nodes that are not
+    /// `connected`: there the place expires by itself.
     pub(crate) fn of_waiter(
         keys: &Keys,
         places: &Places,
@@ -424,7 +425,7 @@ impl PendingRelease {
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) fn retarget(&mut self, nodes: NodeSet) {
         self.asked = nodes;
-        // other hosts run a job again if its mark is late
+        // other clients run a job again if its mark is late
         let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
         if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
             // the pause goes on: if nodes disagree, each new map moves the release again
@@ -481,7 +482,7 @@ impl PendingRelease {
         }
     }
 
-    /// Nodes that have not confirmed the release yet.
+    /// Nodes that still owe an answer, or that will get the release again or for the first time.
     pub(crate) const fn unconfirmed(&self) -> NodeSet {
         self.pending.union(self.unsent).union(self.retrying)
     }

@@ -30,7 +30,7 @@ pub(crate) struct Round {
     /// key.
     pub(crate) asked: NodeSet,
     pub(crate) granted: NodeSet,
-    /// Another owner has the lock there, or our token was too low.
+    /// Nodes that have voted [`Contended`](Vote::Contended) or [`TokenTooLow`](Vote::TokenTooLow).
     pub(crate) contended: NodeSet,
     /// Nodes that can't vote, have declined or have timed out, or whose answer was an error or got lost.
     pub(crate) failed: NodeSet,
@@ -91,7 +91,7 @@ pub(crate) struct AcquireWindow {
 /// The answer of a node to a command of a round.
 #[derive(Debug)]
 pub(crate) enum RoundAnswer {
-    /// To `ZADD`: whether our token is the highest one.
+    /// To `ZADD`: whether it has raised the counters of all locks that share it.
     RaiseCounter(Result<bool, CommandError>),
     Script(Result<AcquireReply, CommandError>),
     /// To `SET`: whether the lock was free.
@@ -245,8 +245,8 @@ impl Round {
             .difference(self.freed)
     }
 
-    /// Nodes that have our key or may still get it. A node that was asked twice may have taken the lock for us before it refused.
-    /// If it was first asked by `SET`, that is possible only if it has refused our token.
+    /// Nodes that have our key or may still get it. This includes a node that refused the second command, because the first one
+    /// may have set our key. The exception is a node that reported another owner after our `SET`.
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.scriptless.difference(self.token_too_low);
         let taken = self.asked_again.difference(has_other_owner);

@@ -383,9 +383,9 @@ fn soon(cx: &mut Context) -> Instant {
             .jitter(cx.config.timing.retry.first.saturating_mul(2))
 }
 
-/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. If
-/// about two thirds of the `lease` or more are `left`, the owner may be renewing it. Then the waiter asks before `left` is over,
-/// to see whether it was renewed (see [`deleted_key`](super::deleted_key)).
+/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. An
+/// owner that renews keeps about two thirds of its `lease`. So if three fifths or more are `left`, the waiter asks before `left`
+/// is over, to see whether the lease was renewed (see [`deleted_key`](super::deleted_key)).
 fn look_around(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
         LOOK_AROUND.min(left * 3 / 4)

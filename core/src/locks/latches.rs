@@ -2,7 +2,7 @@
 //!
 //! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
 //! can't get all latches sleeps. A lock that has lost a round gives its latches up. So there is no deadlock, and a waiter for a
-//! busy key does not hold up the waiters for its other keys.
+//! held key does not hold up the waiters for its other keys.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::util::slab::Id;
 pub(super) struct Latches {
     taken: BTreeMap<Bytes, Id>,
     /// The locks that wait for the latch of a key, oldest first. A lock waits for one latch at a time. After a lost round it
-    /// counts as new. Otherwise, old waiters for busy keys could take turns on a latch without end.
+    /// counts as new. Otherwise, old waiters for held keys could pass a latch to each other without end.
     sleepers: BTreeSet<(Bytes, Instant, Id)>,
 }
 

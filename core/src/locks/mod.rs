@@ -98,7 +98,7 @@ pub enum NextStep {
     Sleep(Option<Instant>),
 }
 
-/// Whether the client is open, and until when it may take to close.
+/// Whether the client is closing or closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Closing {
     Done,
@@ -214,7 +214,7 @@ impl Locks {
     /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s. A mark that is sent late
     /// may last up to 2 s longer than `span`.
     ///
-    /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their locks lose the mark as well.
+    /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their keys lose the mark as well.
     ///
     /// # Errors
     /// The lock was not acquired, or it was released or cancelled.
@@ -634,7 +634,8 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // A mark has its own, longer limit. An answer after the end of the mark must not count as success.
+            // `mark_done` waits longer for a mark. This leaves out the delay of the disks, because an answer after the end of the
+            // mark must not count as success.
             Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
             Some(_) | None => self.cx.config.release_timeout(),
         };
@@ -660,7 +661,7 @@ impl Locks {
             self.cx.start_release(release);
         }
         if let Some(queue) = queue {
-            // The callers behind it are probably about to give up too. If each got a turn, no round would win under overload.
+            // The callers behind it are probably about to give up too. If each got a round, no round would win under overload.
             if was_too_late && let Some(queue) = self.queues.get_mut(queue) {
                 queue.prefer_newest();
             }

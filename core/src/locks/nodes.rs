@@ -44,9 +44,9 @@ impl Locks {
         if is_new {
             let cx = &mut self.cx;
             let (changed, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
-            // A new server may lack our keys. The same server may lack them too, if it was a replica meanwhile. We check that only
-            // for a single node, because a quorum survives it.
-            // In a cluster, a new primary is another node. A restarted one may have old copies of keys that have moved.
+            // Renew early if the node may lack our keys. A new server may lack them. So may the same server, if it was a replica
+            // meanwhile; that matters only if it is the only node. Skip this in a cluster: there a new primary is another node,
+            // and a restarted one may have old copies of keys that have moved.
             if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
                 // a renewal repairs the node, or tells the holder that its lock is lost
                 let mut at = now;

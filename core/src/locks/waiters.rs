@@ -1,4 +1,4 @@
-//! Lets the locks of one client take turns on a key.
+//! Lets the locks of one client get a key one after another.
 
 use super::Locks;
 use super::key_queue::{KeyQueues, queue_name};
@@ -14,7 +14,7 @@ use crate::util::slab::Id;
 
 impl Locks {
     /// Starts the first round of a new lock, or lets it wait behind another lock of this client for the same keys. A single try
-    /// never waits, and asks the nodes on its own.
+    /// and an adoption never wait behind a lock: they ask the nodes themselves.
     pub(super) fn join_queue(&mut self, id: Id) {
         let Some(lock) = self.table.get(id).acquisition else {
             return;
@@ -70,7 +70,7 @@ impl Locks {
             && let State::Queued(position) = lock.state
             && lock.is_out_of_time(&self.cx)
         {
-            // it gets no turn, and fails at its deadline for the same reason
+            // it gets no round, and fails at its deadline for the same reason
             queue.remove(position);
             self.table
                 .acquiring(next, |lock| *lock.history_mut() = history.clone());

@@ -43,7 +43,7 @@ pub enum NodeState {
     Connecting,
     /// The node can't be reached. Rounds count it as failed at once.
     Down(Problem),
-    /// The node accepts commands. The information only counts if the node was not connected before.
+    /// The node accepts commands. The client ignores the information if the node is already connected.
     Ready(ServerInfo),
     /// The node is connected, but has not answered for too long. It gets no new acquisitions, but still gets releases, after the
     /// acquires that they belong to.
@@ -55,14 +55,14 @@ pub enum NodeState {
 enum Trust {
     /// The client has asked whether the node is armed.
     Arming,
-    /// The node may have lost locks, and does not vote for some time.
+    /// The node may have lost keys, and does not vote for some time.
     Quarantined {
         /// The cause, as it was at `since`.
         cause: QuarantineCause,
         since: Instant,
         until: Instant,
     },
-    /// The node does not vote, for a reason other than lost locks.
+    /// The node does not vote, for a reason other than lost keys.
     Excluded(Problem),
     /// The node votes for new locks.
     Trusted,
@@ -193,7 +193,7 @@ impl Nodes {
         Some(node)
     }
 
-    /// Removes a node. A new node may get its place.
+    /// Removes a node. A new node may get its id.
     pub(crate) fn remove(&mut self, node: NodeId) {
         let sets = [
             &mut self.members,

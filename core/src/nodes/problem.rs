@@ -59,7 +59,7 @@ pub enum Problem {
     },
     /// Too many other commands for the node were waiting, to be sent or to be answered.
     Overloaded,
-    /// The node may have lost its locks, and does not vote for new ones yet.
+    /// The node may have lost its keys, and does not vote for new ones yet.
     Quarantined(Quarantine),
     /// The node is the same server as another node with this name, as their run ids show. A server must not vote twice, so only
     /// the other node votes.
@@ -84,7 +84,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// The latest time until which the node refuses the lock, if it gave this reason at `said`. `None` if this is no refusal.
+    /// Until when another owner or waiter blocks the key, if the node gave this reason at `said`. `None` for all other problems.
     pub(crate) fn refuses_until(&self, said: Instant) -> Option<Instant> {
         if let Self::Held(left) = self {
             Some(left.map_or(Instant::NEVER, |left| said + left))

@@ -1,7 +1,7 @@
-//! The restart check: nodes that may have lost their locks do not vote for a while.
+//! The restart check: nodes that may have lost their keys do not vote for a while.
 //!
 //! Why this is needed: nodes 1, 2 and 3 grant a lock, node 3 crashes and comes back empty, and then nodes 3, 4 and 5 grant the
-//! same lock to another client. So a node that may have lost its locks does not vote for as long as the longest lease. By then,
+//! same lock to another client. So a node that may have lost its keys does not vote for as long as the longest lease. By then,
 //! all locks that it had granted have ended. Sources: "delayed restarts" in the Redis documentation's page on distributed locks;
 //! Gray and Cheriton, Leases (1989).
 
@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use crate::time::{Drift, Ttl};
 
-/// How a client notices nodes that have lost their locks. All clients must use the same check, and the same
+/// How a client notices nodes that have lost their keys. All clients must use the same check, and the same
 /// [`Config::max_ttl`](crate::Config::max_ttl).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum RestartCheck {

@@ -35,8 +35,9 @@ impl NodeOptions {
 }
 
 impl Nodes {
-    /// Decides whether the node of a new connection may vote. Returns nodes that have changed, because this node has
-    /// shown that their clocks are wrong, or right. Also returns whether the server has restarted, or another one has replaced it.
+    /// Decides whether the node of a new connection may vote. The clock of this node may show that clocks are wrong, or right
+    /// after all; returns the nodes whose state has changed for that reason. Also returns whether the server has restarted or was
+    /// replaced.
     pub(crate) fn admit(
         &mut self,
         now: Instant,
@@ -115,7 +116,7 @@ impl Nodes {
         changed
     }
 
-    /// Lets a node vote if its server can't have lost locks that are still held.
+    /// Lets a node vote if its server can't have lost the keys of locks that are still held.
     fn check_restart(
         &mut self,
         now: Instant,
@@ -168,7 +169,8 @@ impl Nodes {
         }
     }
 
-    /// Asks a node whether it is armed for this incarnation of its server.
+    /// Sends `arm.lua`. An armed node says so. Any other node starts its quarantine, or becomes armed if that is over. A node
+    /// with another longest lease changes nothing.
     fn ask_to_arm(&mut self, node: NodeId, full_text: bool, commands: &mut VecDeque<Command>) {
         self.set_trust(node, Trust::Arming);
         let keys = Bytes::from_static(ARMED_KEY).into();
@@ -179,7 +181,7 @@ impl Nodes {
         });
     }
 
-    /// Handles the answer. Returns true if the node has started or stopped voting.
+    /// Handles the answer to [`ask_to_arm`](Self::ask_to_arm). Returns true if the answer has decided whether the node votes.
     pub(crate) fn on_arm_answer(
         &mut self,
         now: Instant,

@@ -64,7 +64,7 @@ impl CommandId {
 pub enum Instruction {
     /// Take the lock if it is free.
     Acquire(Claim),
-    /// Let the node vote, if it has lost no locks ([`RestartCheck::Strict`](crate::RestartCheck)).
+    /// Let the node vote, if it has lost no keys ([`RestartCheck::Strict`](crate::RestartCheck)).
     Arm,
     /// Return the time of the server.
     Clock,
@@ -189,7 +189,7 @@ impl Instruction {
 }
 
 impl Command {
-    /// A command from `sender`, which is a lock, a release or a key queue.
+    /// A command from `sender`, which is a lock, a release, a key queue or an inspection.
     pub(crate) const fn new(
         (sender, attempt): (Id, u32),
         to: NodeSet,
@@ -224,7 +224,7 @@ impl Command {
         is_release && !self.keys.are_several() && !self.asking && !self.full_text
     }
 
-    /// Appends one `ZADD` that raises the counters of several locks. The answer is the number of counters that were raised. This
+    /// Appends one `ZADD` that raises the counters of several locks. The reply is the number of counters that were raised. This
     /// does not work in clusters, whose nodes have several sets of counters.
     pub(crate) fn encode_raises(raises: &[Self], out: &mut BytesMut) {
         encode::array(out, 4 + 2 * raises.len());
@@ -241,7 +241,7 @@ impl Command {
     }
 
     /// Appends one call of the script for several releases. Only for nodes that [support
-    /// this](NodeOptions::takes_several_releases). The answer is 1 if all locks were released, or a code for each.
+    /// this](NodeOptions::takes_several_releases). The reply is 1 if all locks were released, or a code for each.
     pub(crate) fn encode_releases(releases: &[Self], out: &mut BytesMut) {
         let count = releases.len();
         script::RELEASE.begin_call(false, count, 2 * count, out);

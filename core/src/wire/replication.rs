@@ -127,7 +127,7 @@ impl Replication {
         }
     }
 
-    /// The number of replicas in the answer, or 0 for an error. `None` if this is no answer to `WAIT` or `WAITAOF`.
+    /// The number of replicas in the reply, or 0 for an error. `None` if this is no reply to `WAIT` or `WAITAOF`.
     #[must_use]
     pub fn count(self, reply: Value<'_>) -> Option<u32> {
         if matches!(reply, Value::Error(_) | Value::BulkError(_)) {

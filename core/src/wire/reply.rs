@@ -39,7 +39,7 @@ pub enum Answer {
     Unsubscribe(Result<(), CommandError>),
 }
 
-/// The answer of a node to an acquire.
+/// The reply of a node to an acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AcquireReply {
     /// The node got the command after its deadline, and refused it.
@@ -65,7 +65,7 @@ pub enum AcquireReply {
     },
 }
 
-/// The answer of a node to a renewal.
+/// The reply of a node to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExtendReply {
     /// The lease was renewed.
@@ -78,7 +78,7 @@ pub enum ExtendReply {
     TooFewReplicas,
 }
 
-/// The answer of a node to a release.
+/// The reply of a node to a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReleaseReply {
     /// Another owner has the key, and keeps it.
@@ -106,7 +106,7 @@ impl StoredLock {
     }
 }
 
-/// The answer of a node that was asked to arm itself.
+/// The reply of a node that was asked to arm itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ArmReply {
     /// The node votes.
@@ -346,8 +346,8 @@ fn lease_left(millis: i64) -> Option<Duration> {
     u64::try_from(millis).ok().map(Duration::from_millis)
 }
 
-/// Only a key that another program has written can have a negative number. Such a key must not end the connection, which all
-/// other keys use as well.
+/// Turns a negative number into `i64::MAX`. Only a key of another program can cause one. That must not end the connection, which
+/// all other keys use as well.
 fn unsigned(value: i64) -> u64 {
     u64::try_from(value).unwrap_or(i64::MAX.unsigned_abs())
 }

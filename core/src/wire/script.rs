@@ -49,7 +49,7 @@ pub const ACQUIRE_FAIR: Script = Script {
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
-/// Lets a node vote if it has lost no locks.
+/// Lets a node vote if it has lost no keys.
 pub const ARM: Script = Script {
     sha: "26e49f0fec8b2b023b6cf085953de489b1e0ba1b",
     text: include_str!("arm.lua"),
