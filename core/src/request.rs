@@ -76,10 +76,10 @@ impl AcquireRequest {
     }
 
     /// How long a place in the fair queue lasts; `None` without such a queue.
-    pub(crate) fn place(&self, config: &Config) -> Option<Duration> {
+    pub(crate) fn place_ttl(&self, config: &Config) -> Option<Duration> {
         match self.fairness.unwrap_or(config.fairness) {
             Fairness::Off => None,
-            Fairness::Queue { place } => Some(place),
+            Fairness::Queue { place_ttl } => Some(place_ttl),
         }
     }
 
@@ -87,8 +87,8 @@ impl AcquireRequest {
     pub(crate) fn check(&self, config: &Config) -> Result<(), RequestError> {
         let keys = &self.keys;
         check_keys(config, keys)?;
-        if let Some(place) = self.fairness.and_then(Fairness::short_place) {
-            return Err(RequestError::PlaceTooShort { place });
+        if let Some(place_ttl) = self.fairness.and_then(Fairness::short_place_ttl) {
+            return Err(RequestError::PlaceTooShort { place_ttl });
         }
         let (count, max) = (keys.len(), config.limits.keys);
         if count > max {
@@ -97,7 +97,7 @@ impl AcquireRequest {
         if keys.are_several() && self.adopts.is_some() {
             return Err(RequestError::SeveralDetached);
         }
-        if keys.are_several() && self.place(config).is_some() {
+        if keys.are_several() && self.place_ttl(config).is_some() {
             return Err(RequestError::SeveralInQueues);
         }
         if config.cluster.is_some() {
@@ -198,10 +198,10 @@ pub enum RequestError {
     #[error("a job with several keys can't be marked as done: lock one key")]
     SeveralInJob,
     /// [`Fairness::Queue`] has a `place` below 10 ms.
-    #[error("a place in a fair queue lasts {place:?}, and must last at least 10 ms")]
+    #[error("a place in a fair queue lasts {place_ttl:?}, and must last at least 10 ms")]
     PlaceTooShort {
         /// [`Fairness::Queue`].
-        place: Duration,
+        place_ttl: Duration,
     },
     /// More keys than [`Limits::keys`](crate::Limits::keys).
     #[error("{count} keys are too many for one lock: the limit is {max}")]

@@ -99,7 +99,7 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
         AdminConnection::open(node, args.nodes.accept_eviction, args.wait, args.wait).await?;
     let info = connection.info();
     let Some(run_id) = info.run_id else {
-        let error = match &info.refusal {
+        let error = match &info.cannot_read_info {
             Some(refusal) => refusal.to_string(),
             None => "INFO shows no run_id".to_owned(),
         };

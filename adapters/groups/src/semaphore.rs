@@ -19,7 +19,7 @@ use crate::request::{acquire_in_time, closed};
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s. With a shorter
 /// time, all waiters would have to ask more often.
 const ORDER: Fairness = Fairness::Queue {
-    place: Duration::from_secs(3),
+    place_ttl: Duration::from_secs(3),
 };
 
 /// A waiter tries all permits once, and then one after the other with this pause.

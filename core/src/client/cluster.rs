@@ -66,8 +66,8 @@ impl CoreClient {
         let limits = self.config.decode_limits();
         let mut link = Link::new(config, limits, self.config.replication);
         link.session.needs.cluster = true;
-        place(&mut cluster.endpoints, node, endpoint);
-        place(&mut self.links, node, link);
+        store(&mut cluster.endpoints, node, endpoint);
+        store(&mut self.links, node, link);
         self.connect(node);
         Some(node)
     }
@@ -222,8 +222,11 @@ impl CoreClient {
             } else if is_first {
                 // Drop dead seeds: each failure to connect would make the next map look outdated. The other seeds stay, because
                 // they may know more.
-                let is_dead =
-                    |node: &NodeId| self.links.get(node.index()).is_some_and(|it| !it.is_open());
+                let is_dead = |node: &NodeId| {
+                    self.links
+                        .get(node.index())
+                        .is_some_and(|it| !it.has_connection())
+                };
                 self.retire(others.iter().filter(is_dead).collect());
             }
             whole &= !is_old;
@@ -279,7 +282,7 @@ impl CoreClient {
                 all = false;
                 continue;
             }
-            if link.is_open() {
+            if link.has_connection() {
                 self.outputs.extend(link.conn.map(Output::Disconnect));
             }
             let unanswered = link.session.close();
@@ -300,9 +303,9 @@ impl CoreClient {
 }
 
 /// Stores the value at the index of a node. It replaces the value of a former node, or is appended.
-fn place<T>(places: &mut Vec<T>, node: NodeId, value: T) {
-    match places.get_mut(node.index()) {
-        Some(place) => *place = value,
-        None => places.push(value),
+fn store<T>(values: &mut Vec<T>, node: NodeId, value: T) {
+    match values.get_mut(node.index()) {
+        Some(former) => *former = value,
+        None => values.push(value),
     }
 }

@@ -66,7 +66,7 @@ impl CoreClient {
             self.cut(node, problem);
         } else if let Err(error) = result {
             self.cut(node, problem_of(error));
-        } else if let Some(error) = found.refused {
+        } else if let Some(error) = found.outage {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
@@ -142,7 +142,7 @@ struct Found {
     /// The answer to the question for the slots; empty if it could not be read.
     slots: Option<SlotsReply>,
     /// The node is of no use for a while.
-    refused: Option<ServerError>,
+    outage: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
     out_of_step: Option<Problem>,
     /// The requests of those replies. They get the answer `ConnectionLost`.
@@ -243,7 +243,7 @@ impl Reader<'_> {
                     self.locks.handle_clock(now, node, sample);
                 }
                 if let Some(line) = value.as_error() {
-                    self.note_refusal(line);
+                    self.note_outage(line);
                 }
                 Some(answer)
             }
@@ -264,7 +264,7 @@ impl Reader<'_> {
         if self.locks.is_closed() {
             return;
         }
-        let (now, node, open) = (self.now, self.node, count.min(self.coalesced.len()));
+        let (now, node, answered) = (self.now, self.node, count.min(self.coalesced.len()));
         match (operation, value) {
             (Operation::RaiseCounter, Value::Integer(raised)) => {
                 // if a counter was not raised, the client asks by script for each lock
@@ -272,7 +272,7 @@ impl Reader<'_> {
                 if !has_raised_all && count > 1 {
                     *self.few_counters_until = now + AFTER_MISS;
                 }
-                for command in self.coalesced.drain(..open) {
+                for command in self.coalesced.drain(..answered) {
                     let answer = RoundAnswer::RaiseCounter(Ok(has_raised_all));
                     self.locks.on_vote(node, command, answer);
                 }
@@ -280,7 +280,7 @@ impl Reader<'_> {
             (Operation::Release, Value::Integer(1)) => {
                 let cx = &mut self.locks.cx;
                 cx.nodes.note_error(node, None);
-                for command in self.coalesced.drain(..open) {
+                for command in self.coalesced.drain(..answered) {
                     cx.on_release_answer(node, command.sender, Ok(ReleaseReply::Released));
                 }
                 self.locks.try_close();
@@ -296,7 +296,7 @@ impl Reader<'_> {
             }
             _ => {
                 let answer = if let Some(line) = value.as_error() {
-                    self.note_refusal(line);
+                    self.note_outage(line);
                     // The error may be about one of the commands only. So each is sent again on its own, as if the server did not
                     // know the script.
                     let error = CommandError::Refused(ServerError::new(line).into_no_script());
@@ -304,7 +304,7 @@ impl Reader<'_> {
                 } else {
                     self.found.unexpected(operation)
                 };
-                for command in self.coalesced.drain(..open) {
+                for command in self.coalesced.drain(..answered) {
                     self.locks.handle_answer(now, node, command, answer.clone());
                 }
             }
@@ -313,10 +313,10 @@ impl Reader<'_> {
 
     /// Notes that the connection must end if the node runs a long script, is loading, or is a replica. Otherwise each new lock
     /// would leave a release that the node refuses again and again.
-    fn note_refusal(&mut self, line: &[u8]) {
+    fn note_outage(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
         if error.is_outage() {
-            self.found.refused = Some(error);
+            self.found.outage = Some(error);
         }
     }
 

@@ -252,9 +252,9 @@ impl CoreClient {
     /// The connection has failed or ended. Events repeat the `reason`.
     pub fn handle_disconnected(&mut self, now: Instant, conn: Conn, reason: &str) {
         self.locks.advance(now);
-        if let Some(link) = self.link(conn).filter(|link| link.is_open()) {
+        if let Some(link) = self.link(conn).filter(|link| link.has_connection()) {
             let reason = link.session.explain_end(reason);
-            self.lose_link(conn.node(), Problem::Disconnected(reason));
+            self.on_connection_end(conn.node(), Problem::Disconnected(reason));
         }
     }
 
@@ -794,11 +794,11 @@ impl CoreClient {
     fn cut(&mut self, node: NodeId, problem: Problem) {
         let conn = self.links.get(node.index()).and_then(|link| link.conn);
         self.outputs.extend(conn.map(Output::Disconnect));
-        self.lose_link(node, problem);
+        self.on_connection_end(node, problem);
     }
 
     /// A connection has ended. Its open commands get no answer.
-    fn lose_link(&mut self, node: NodeId, mut problem: Problem) {
+    fn on_connection_end(&mut self, node: NodeId, mut problem: Problem) {
         let now = self.locks.cx.now;
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
@@ -857,7 +857,7 @@ impl CoreClient {
 
     fn shut(&mut self) {
         for (index, link) in self.links.iter_mut().enumerate() {
-            if link.is_open() {
+            if link.has_connection() {
                 let _unanswered = link.session.close();
                 self.outputs.extend(link.conn.map(Output::Disconnect));
             }

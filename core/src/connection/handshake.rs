@@ -213,7 +213,7 @@ impl Handshake {
                     error.message().into(),
                 ));
             }
-            (HandshakeStep::InfoServer, Some(error)) => self.info.refusal = Some(error),
+            (HandshakeStep::InfoServer, Some(error)) => self.info.cannot_read_info = Some(error),
             (
                 HandshakeStep::ClientId
                 | HandshakeStep::InfoMemory

@@ -171,7 +171,7 @@ impl Link {
     }
 
     /// Whether there is a connection, or an attempt at one.
-    pub(crate) const fn is_open(&self) -> bool {
+    pub(crate) const fn has_connection(&self) -> bool {
         !matches!(self.phase, LinkPhase::Shut | LinkPhase::Waiting)
     }
 

@@ -152,7 +152,7 @@ impl Acquisition {
         let requested = request.requested.map_or(cx.now, |at| at.min(cx.now));
         Self {
             id,
-            places: request.place(&cx.config).map(Places::lasting),
+            places: request.place_ttl(&cx.config).map(Places::lasting),
             requested,
             waits_since: requested,
             received: cx.now,
@@ -184,7 +184,7 @@ impl Acquisition {
     }
 
     /// The name of this lock in the fair queues, if it has asked for a place.
-    pub(super) fn waiter(&self) -> Option<WaiterId> {
+    pub(super) fn waiter_id(&self) -> Option<WaiterId> {
         self.places?.queue.waiter
     }
 
@@ -227,7 +227,7 @@ impl Acquisition {
     /// Whether the last lost round has met a client that asked at about the same time.
     pub(crate) fn has_met_rival(&self) -> bool {
         let last = self.history().last_round;
-        last.is_some_and(|round| round.first_rival().is_some())
+        last.is_some_and(|round| round.first_rival_node().is_some())
     }
 
     /// Starts a round, or asks for the latches that it needs.
@@ -289,7 +289,7 @@ impl Acquisition {
         }
         if release.queue.is_some() {
             // without a place, a later waiter could get the lock between the release and our acquire
-            let place = self.take_place(cx, release.asked);
+            let place = self.take_place(cx, release.targets);
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
         let ends = cx.round_end(self.request.ttl);
@@ -610,7 +610,7 @@ impl Acquisition {
         if let State::Acquiring(round) = &mut self.state
             && round.rivalry.is_rival(cx.now, left, lease)
         {
-            round.rivalry.rivals.insert(node);
+            round.rivalry.rival_nodes.insert(node);
         }
         if !is_outdated && self.request.adopts.is_none() && self.subscribed_on.contains(node) {
             self.history_mut().former_owner.on_held(cx.now, node, left);

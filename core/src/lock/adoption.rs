@@ -42,7 +42,7 @@ impl Adoption {
         let is_overtaken = |release: &PendingRelease| {
             let next_owner = release.next_owner.as_ref();
             let gives_back = next_owner.is_some_and(|it| it.owner == self.from);
-            let nodes = release.unconfirmed().intersection(round.contended);
+            let nodes = release.outstanding().intersection(round.contended);
             let is_open = cx.topology.is_cluster() || !nodes.is_empty();
             gives_back && is_open && release.owner != round.owner
         };

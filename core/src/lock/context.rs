@@ -292,7 +292,7 @@ impl Context {
     /// Whether a release of this owner is still open on this node.
     pub(crate) fn is_deleting(&self, owner: Owner, node: NodeId) -> bool {
         let mut releases = self.releases.values();
-        releases.any(|it| it.owner == owner && it.unconfirmed().contains(node))
+        releases.any(|it| it.owner == owner && it.outstanding().contains(node))
     }
 
     /// Deletes the key of an owner that may belong to another client.
@@ -414,7 +414,7 @@ impl Context {
         if is_crowded {
             release.give_up_on_minority(&mut self.nodes);
         }
-        if release.unconfirmed().is_empty() {
+        if release.outstanding().is_empty() {
             self.releases.remove(id);
         } else {
             let next = release.next_deadline(self.now);
@@ -458,7 +458,7 @@ impl Context {
             && release.pending.is_empty()
         {
             release.redirects = Redirects::NONE;
-            if release.asked != voters {
+            if release.targets != voters {
                 release.retarget(voters);
                 self.send_release(id, connected, false);
             }

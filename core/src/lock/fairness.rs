@@ -35,24 +35,24 @@ pub enum Fairness {
     Queue {
         /// How long a place in the queue lasts, at least 10 ms. The waiter renews it two to four times in that time. A crashed
         /// client can hold up the others for this long.
-        place: Duration,
+        place_ttl: Duration,
     },
 }
 
 impl Fairness {
     /// A queue whose places last for one second.
     pub const QUEUE: Self = Self::Queue {
-        place: Duration::from_secs(1),
+        place_ttl: Duration::from_secs(1),
     };
 
     /// The shortest time for which a place may last.
     const SHORTEST: Duration = Duration::from_millis(10);
 
     /// How long a place lasts, if that is too short.
-    pub(crate) fn short_place(self) -> Option<Duration> {
+    pub(crate) fn short_place_ttl(self) -> Option<Duration> {
         match self {
             Self::Off => None,
-            Self::Queue { place } => Some(place).filter(|place| *place < Self::SHORTEST),
+            Self::Queue { place_ttl } => Some(place_ttl).filter(|it| *it < Self::SHORTEST),
         }
     }
 }
@@ -64,7 +64,7 @@ pub struct FairQueue {
     /// queue.
     pub waiter: Option<WaiterId>,
     /// How long a place lasts.
-    pub place: Duration,
+    pub place_ttl: Duration,
 }
 
 impl FairQueue {
@@ -80,7 +80,7 @@ impl FairQueue {
         self.encode_waiter(out);
         encode::bulk_integer(
             out,
-            i64::try_from(self.place.as_millis()).unwrap_or(i64::MAX),
+            i64::try_from(self.place_ttl.as_millis()).unwrap_or(i64::MAX),
         );
     }
 }
@@ -95,11 +95,11 @@ pub(crate) struct Places {
 
 impl Places {
     /// No places yet. Each one will last for this long.
-    pub(crate) const fn lasting(place: Duration) -> Self {
+    pub(crate) const fn lasting(place_ttl: Duration) -> Self {
         Self {
             queue: FairQueue {
                 waiter: None,
-                place,
+                place_ttl,
             },
             nodes: NodeSet::EMPTY,
         }

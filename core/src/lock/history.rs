@@ -71,14 +71,14 @@ impl History {
     /// is capacity, but that may be gone when it needs a script. If a node has shown another owner, a new round is probably in
     /// vain.
     fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
-        let is_full = |it: &LastRefusal| it.problem == Problem::Overloaded;
-        let full = self.refusers(round, is_full).union(cx.busy);
-        let with_capacity = cx.nodes.granting.difference(full);
+        let is_overloaded = |it: &LastRefusal| it.problem == Problem::Overloaded;
+        let overloaded = self.refusers(round, is_overloaded).union(cx.busy);
+        let with_capacity = cx.nodes.granting.difference(overloaded);
         let willing = with_capacity.difference(self.refusers(round, |_| true));
         // If the nodes with capacity are a quorum, a new round starts at once. Those that have refused would then refuse again.
         let is_in_vain =
             round.group.suffices_with(with_capacity) && !round.group.suffices_with(willing);
-        round.held_on().is_empty() && self.is_lost_only_by(round, is_full) && !is_in_vain
+        round.held_on().is_empty() && self.is_lost_only_by(round, is_overloaded) && !is_in_vain
     }
 
     /// Whether a lost round could have won without its refusals of this kind.

@@ -47,7 +47,7 @@ pub(crate) struct PendingRelease {
     /// waiter may have given up since.
     pub(crate) successor: Option<Box<FairQueue>>,
     /// The nodes that the release is for: those that may have our key, or all voters for a mark.
-    pub(crate) asked: NodeSet,
+    pub(crate) targets: NodeSet,
     /// Nodes that certainly had our key.
     pub(crate) held: NodeSet,
     /// Nodes that were sent the release, and have not answered.
@@ -98,7 +98,7 @@ impl PendingRelease {
     pub(crate) const fn new(
         keys: Keys,
         owner: Owner,
-        asked: NodeSet,
+        targets: NodeSet,
         needed: usize,
         (keys_end, window): (Instant, AcquireWindow),
     ) -> Self {
@@ -107,10 +107,10 @@ impl PendingRelease {
             owner,
             queue: None,
             successor: None,
-            asked,
+            targets,
             held: NodeSet::EMPTY,
             pending: NodeSet::EMPTY,
-            unsent: asked,
+            unsent: targets,
             retrying: NodeSet::EMPTY,
             in_doubt: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
@@ -138,7 +138,7 @@ impl PendingRelease {
         mark: NextOwner,
         valid_until: Instant,
     ) {
-        self.asked = voters;
+        self.targets = voters;
         self.unsent = voters.difference(left_out);
         if let Some(report_to) = &mut self.report_to {
             // Without the mark, another client runs the job again, and the caller may exit after the report. So wait as long as
@@ -379,10 +379,10 @@ impl PendingRelease {
     /// lock. Notes the nodes that it gives up as unconfirmed, and also those that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
-        if self.report_to.is_none() && self.unconfirmed().len() < self.needed {
+        if self.report_to.is_none() && self.outstanding().len() < self.needed {
             self.retrying = self.retrying.intersection(self.held);
         }
-        for node in doubtful.difference(self.unconfirmed()) {
+        for node in doubtful.difference(self.outstanding()) {
             nodes.note_unconfirmed(node, self.latest_end());
             if let Some(next) = &self.next_owner {
                 next.note_missing_mark(nodes, node);
@@ -400,7 +400,7 @@ impl PendingRelease {
     ) -> Option<Self> {
         let nodes = places.nodes.intersection(connected);
         let waiter = places.queue.waiter.filter(|_| !nodes.is_empty())?;
-        let ends = now + places.queue.place;
+        let ends = now + places.queue.place_ttl;
         let window = AcquireWindow {
             from: ends,
             until: ends,
@@ -424,7 +424,7 @@ impl PendingRelease {
 
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) fn retarget(&mut self, nodes: NodeSet) {
-        self.asked = nodes;
+        self.targets = nodes;
         // other clients run a job again if its mark is late
         let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
         if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
@@ -478,19 +478,19 @@ impl PendingRelease {
             held_by_other: self.held_by_other.difference(doubtful),
             missing: self.missing.difference(doubtful),
             released: self.released.difference(doubtful),
-            unknown: self.asked.difference(answered).union(doubtful),
+            unknown: self.targets.difference(answered).union(doubtful),
         }
     }
 
     /// Nodes that still owe an answer, or that will get the release again or for the first time.
-    pub(crate) const fn unconfirmed(&self) -> NodeSet {
+    pub(crate) const fn outstanding(&self) -> NodeSet {
         self.pending.union(self.unsent).union(self.retrying)
     }
 
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
-        let is_waiting = !self.unconfirmed().is_empty() && now < report_to.report_by;
+        let is_waiting = !self.outstanding().is_empty() && now < report_to.report_by;
         if is_waiting && self.report(NodeSet::EMPTY).unknown.len() >= self.needed {
             // a quorum may still have our key
             return None;
@@ -500,7 +500,7 @@ impl PendingRelease {
             .held_by_other
             .union(self.missing)
             .difference(self.in_doubt);
-        let had_key = self.asked.difference(lost_before);
+        let had_key = self.targets.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let next = self.next_owner.as_ref();
         let unreplicated = next.map_or(NodeSet::EMPTY, |it| it.unreplicated(now));
@@ -677,7 +677,7 @@ mod tests {
             assert_eq!((release.held, release.in_doubt), (expected, expected));
             let mark = release.next_owner.unwrap();
             assert_eq!(mark.unreplicated(Instant::ORIGIN), expected);
-            assert_eq!((release.asked, release.unsent), (after, after));
+            assert_eq!((release.targets, release.unsent), (after, after));
         }
     }
 
@@ -696,7 +696,7 @@ mod tests {
         let mut release = release(1, false);
         release.report_to = None;
         answer(&mut release, "r");
-        assert!(release.unconfirmed().is_empty());
+        assert!(release.outstanding().is_empty());
         assert_eq!(release.verdict(report_by()), None);
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct Rivalry {
     /// The number of rounds that have kept votes.
     pub(crate) kept: u32,
     /// Nodes that a rival has. All other refusals come from older owners.
-    pub(crate) rivals: NodeSet,
+    pub(crate) rival_nodes: NodeSet,
     /// When nodes without an answer become late.
     pub(crate) patience_ends: Instant,
     /// When the other nodes are asked again.
@@ -74,7 +74,7 @@ impl Rivalry {
         Self {
             began,
             kept: 0,
-            rivals: NodeSet::EMPTY,
+            rival_nodes: NodeSet::EMPTY,
             patience_ends: Instant::NEVER,
             ask_again_at: Instant::NEVER,
         }

@@ -83,8 +83,8 @@ impl Rivalry {
 
 impl Round {
     /// The first of the nodes that rivals have.
-    pub(super) fn first_rival(&self) -> Option<NodeId> {
-        self.rivalry.rivals.iter().next()
+    pub(super) fn first_rival_node(&self) -> Option<NodeId> {
+        self.rivalry.rival_nodes.iter().next()
     }
 
     /// Waits for more answers, up to a few times as long as the first ones took.
@@ -111,7 +111,7 @@ impl Round {
 pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.contended.difference(round.token_too_low);
-    let rivals = taken.intersection(round.rivalry.rivals);
+    let rivals = taken.intersection(round.rivalry.rival_nodes);
     let held = taken.difference(rivals);
     let is_decided = match round.decision() {
         Decision::Lost => rivals.is_empty() || !group.suffices_without(held.union(round.failed)),
@@ -121,8 +121,8 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     if is_decided {
         return None;
     }
-    let open = round.pending();
-    let (silent, expected) = (open.intersection(late), open.difference(late));
+    let pending = round.pending();
+    let (silent, expected) = (pending.intersection(late), pending.difference(late));
     let first = round.granted.union(rivals).union(expected).iter().next();
     let has_first_node = first.is_some_and(|node| round.granted.contains(node));
     let answered = round.granted.union(round.contended);
@@ -154,7 +154,7 @@ pub(super) fn late_nodes(
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
-    let is_patient = is_early && round.rivalry.rivals.is_empty() && round.freed.is_empty();
+    let is_patient = is_early && round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
     // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former owner.
     let protects_owner = is_early && history.former_owner.is_unaware(cx.now);
     if protects_owner
@@ -225,7 +225,7 @@ mod tests {
             match letter {
                 'g' => round.count(node, Vote::Granted),
                 'r' => {
-                    round.rivalry.rivals.insert(node);
+                    round.rivalry.rival_nodes.insert(node);
                     round.count(node, Vote::Contended);
                 }
                 'h' => round.count(node, Vote::Contended),

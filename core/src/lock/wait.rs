@@ -58,7 +58,7 @@ impl Acquisition {
         } else {
             cx.now + self.pause(cx, held_on, reason)
         };
-        let our_turn = self.waiter().is_some() && !round.freed.is_empty();
+        let our_turn = self.waiter_id().is_some() && !round.freed.is_empty();
         if our_turn && self.could_win_without(cx, held_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
             at = cx.now;
@@ -93,7 +93,7 @@ impl Acquisition {
         }
         // a waiter renews its places in the queues by asking again
         match self.places.filter(|it| it.queue.waiter.is_some()) {
-            Some(places) => pause.min(cx.random.jitter(places.queue.place / 2)),
+            Some(places) => pause.min(cx.random.jitter(places.queue.place_ttl / 2)),
             None => pause,
         }
     }
@@ -136,7 +136,8 @@ impl Acquisition {
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
         self.expect_no_release(node.into());
         // a free key is of no use to an adoption
-        if self.request.adopts.is_some() || self.waiter().is_some_and(|it| !it.is_named_by(message))
+        if self.request.adopts.is_some()
+            || self.waiter_id().is_some_and(|it| !it.is_named_by(message))
         {
             return Next::Stay;
         }
@@ -173,7 +174,7 @@ impl Acquisition {
 
     /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
     fn wake(&mut self, cx: &mut Context) -> Next {
-        let is_fair = self.waiter().is_some();
+        let is_fair = self.waiter_id().is_some();
         let State::BackingOff(plan) = &mut self.state else {
             return Next::Stay;
         };
@@ -232,7 +233,10 @@ impl Acquisition {
         let will_report = held_on.intersection(self.subscribed_on);
         let history = self.history_mut();
         let rivals = history.contention.wake();
-        match history.last_round.and_then(|round| round.first_rival()) {
+        match history
+            .last_round
+            .and_then(|round| round.first_rival_node())
+        {
             Some(first)
                 if will_report.contains(first)
                     && cx.nodes.expect_message(cx.now, first) < MUTE_AFTER =>

@@ -122,13 +122,13 @@ impl KeyQueue {
     }
 
     /// Whether a lock waits behind the front, or a lock of several keys listens to this key.
-    pub(super) fn has_waiters(&self) -> bool {
+    pub(super) fn has_others(&self) -> bool {
         !self.waiting.is_empty() || !self.subscribers.is_empty()
     }
 
     /// Whether no lock wants the key.
     pub(super) fn is_empty(&self) -> bool {
-        self.front.is_none() && !self.has_waiters()
+        self.front.is_none() && !self.has_others()
     }
 }
 

@@ -36,15 +36,18 @@ impl Latches {
         let Some(lock) = locks.get(id).acquisition else {
             return false;
         };
-        let busy = self.blocker(locks, id).map(|(key, _)| key.clone());
+        let blocked = self.blocker(locks, id).map(|(key, _)| key.clone());
         for key in lock.request.keys.iter() {
             self.sleepers.remove(&(key.clone(), lock.waits_since, id));
-            if busy.is_none() || reserves {
+            if blocked.is_none() || reserves {
                 self.taken.entry(key.clone()).or_insert(id);
             }
         }
-        let place = busy.map(|key| (key, lock.waits_since, id));
-        place.map(|place| self.sleepers.insert(place)).is_none()
+        let Some(key) = blocked else {
+            return true;
+        };
+        self.sleepers.insert((key, lock.waits_since, id));
+        false
     }
 
     /// Frees the latches of a lock, and ends its sleep. The latches go to the oldest sleepers that can use them. Their timers start

@@ -726,9 +726,9 @@ impl Locks {
             return;
         }
         self.closing = Closing::Done;
-        let unconfirmed = self.cx.releases.values().map(PendingRelease::unconfirmed);
-        let refusing = self.cx.nodes.unconfirmed(self.cx.now);
-        let unconfirmed = unconfirmed.fold(refusing, NodeSet::union);
+        let unconfirmed = self.cx.releases.values().map(PendingRelease::outstanding);
+        let given_up = self.cx.nodes.unconfirmed(self.cx.now);
+        let unconfirmed = unconfirmed.fold(given_up, NodeSet::union);
         self.cx.report_all_releases();
         // nothing is sent any more, so keys that are left stay until they expire
         self.cx.releases = Slab::new();

@@ -212,6 +212,6 @@ impl KeyQueues {
             return false;
         };
         let front = queue.front.and_then(|front| locks.get(front).acquisition);
-        front.is_some() || queue.has_waiters()
+        front.is_some() || queue.has_others()
     }
 }

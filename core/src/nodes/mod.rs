@@ -540,8 +540,8 @@ impl Nodes {
         let clocks = self.granting.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;
-        for (place, clock) in room.iter_mut().zip(clocks) {
-            *place = clock.at_least(now);
+        for (time, clock) in room.iter_mut().zip(clocks) {
+            *time = clock.at_least(now);
             known += 1;
         }
         let clocks = room.get_mut(..known)?;

@@ -73,7 +73,7 @@ pub struct ServerInfo {
     /// Whether the server can send messages at any time, as RESP3 allows.
     pub pushes: bool,
     /// The error of the server, if it refuses `INFO`. Then the run id, the uptime and the clock are unknown.
-    pub refusal: Option<ServerError>,
+    pub cannot_read_info: Option<ServerError>,
     /// The incarnation of the server.
     pub run_id: Option<RunId>,
     /// The time from the start of the second in which the server was started to the start of this connection. If the server does

@@ -137,7 +137,7 @@ impl Nodes {
             }
             (RestartCheck::Strict, _, Some(_)) => self.ask_to_arm(node, false, commands),
             (RestartCheck::Strict | RestartCheck::Uptime, _, _) => {
-                let error = info.refusal.as_ref();
+                let error = info.cannot_read_info.as_ref();
                 let words = "its reply lacks the uptime or the run id";
                 let words = error.map_or(words, |error| error.message());
                 self.exclude(node, Problem::NeedsInfo(words.into()), Instant::NEVER);

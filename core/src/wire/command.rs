@@ -424,8 +424,8 @@ pub(crate) fn integer_of(number: u64) -> i64 {
 /// Writes a number in decimal, at the end of `room`.
 fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
     let mut used = 0;
-    for place in room.iter_mut().rev() {
-        *place = b'0' + (number % 10) as u8;
+    for digit in room.iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
         number /= 10;
         used += 1;
         if number == 0 {

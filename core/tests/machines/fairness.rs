@@ -25,7 +25,7 @@ const LEFT: u64 = 60_000;
 fn fair(count: usize) -> Config {
     Config {
         fairness: Fairness::Queue {
-            place: millis(PLACE),
+            place_ttl: millis(PLACE),
         },
         ..config(count)
     }
@@ -74,9 +74,9 @@ fn refuse(world: &mut World, command: &Command, answer: &Said) {
     world.put_back(later);
 }
 
-fn in_order(place: Duration) -> AcquireRequest {
+fn in_order(place_ttl: Duration) -> AcquireRequest {
     AcquireRequest {
-        fairness: Some(Fairness::Queue { place }),
+        fairness: Some(Fairness::Queue { place_ttl }),
         ..World::request(Wait::Forever)
     }
 }
@@ -266,7 +266,9 @@ fn a_waiter_without_messages_renews_its_places() {
 
 fn renews_its_places(answer: &Said) {
     let mut config = fair(1);
-    config.fairness = Fairness::Queue { place: millis(40) };
+    config.fairness = Fairness::Queue {
+        place_ttl: millis(40),
+    };
     let mut world = World::unconnected(&config);
     let facts = facts(world.now);
     world.ready_with(
@@ -482,9 +484,12 @@ fn a_request_for_several_keys_does_not_queue() {
 #[test]
 fn a_place_lasts_at_least_10_ms() {
     let mut world = world_of(&config(1));
-    let place = millis(9);
-    let error = world.set.acquire(world.now, in_order(place)).unwrap_err();
-    assert_eq!(error, RequestError::PlaceTooShort { place });
+    let place_ttl = millis(9);
+    let error = world
+        .set
+        .acquire(world.now, in_order(place_ttl))
+        .unwrap_err();
+    assert_eq!(error, RequestError::PlaceTooShort { place_ttl });
 }
 
 #[test]

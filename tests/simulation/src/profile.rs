@@ -234,7 +234,7 @@ impl Profile {
                 ..Replication::new(1)
             }),
             fairness: if self == Self::Fair {
-                Fairness::Queue { place: PLACE }
+                Fairness::Queue { place_ttl: PLACE }
             } else {
                 Fairness::Off
             },
@@ -298,7 +298,7 @@ fn mixed(seed: u64) -> Plan {
         settings.restart_check = *pick(&mut random, &[RestartCheck::Uptime, RestartCheck::Strict]);
     }
     if random.bool() {
-        settings.fairness = Fairness::Queue { place: PLACE };
+        settings.fairness = Fairness::Queue { place_ttl: PLACE };
         for operation in &mut plan.operations {
             operation.with = None;
         }

@@ -76,9 +76,9 @@ impl World {
 
     /// As [`halves`](Self::halves), with a fair queue.
     pub(crate) fn fair_halves() -> Self {
-        let place = millis(1_000);
+        let place_ttl = millis(1_000);
         let config = Config {
-            fairness: Fairness::Queue { place },
+            fairness: Fairness::Queue { place_ttl },
             ..Self::config(&["a"])
         };
         Self::with(config, "").found()

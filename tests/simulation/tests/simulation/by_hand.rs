@@ -108,7 +108,7 @@ fn a_waiter_dies_in_front(down: bool) -> Plan {
     Plan {
         seed: 1,
         settings: Settings {
-            fairness: Fairness::Queue { place: ms(200) },
+            fairness: Fairness::Queue { place_ttl: ms(200) },
             ..Settings::DEFAULT
         },
         client_clocks: vec![Clock::default(); 3],
