@@ -2,7 +2,7 @@
 -- KEYS: locks [, armed key] [, counters]. ARGV: see claim.lua.
 -- {1, 0, us}: granted. {0, pttl, us}: other owners have some; the longest of their leases (-1: one never ends).
 -- Others: see claim.lua.
--- A lock that the owner has already counts as free, and its lease is never shortened.
+-- A key that this owner already has counts as free, and its lease never gets shorter.
 local locks = #ARGV - 6
 local refusal = refuse_command(KEYS[locks + 1])
 if refusal then

@@ -1,4 +1,4 @@
--- Lets a node vote that has forgotten no lock. Another node has to wait until all locks have ended that it may have granted.
+-- Lets this node vote if it has lost no keys. Otherwise the node must wait until all leases that it may have granted expire.
 -- KEYS: armed key
 -- ARGV: run id of the server, longest lease in ms [, '1': vote at once if the node was never armed (an administrator's word)]
 -- The armed key holds 'A:<run id>:<ms>' while the node votes, and 'Q:<run id>:<ms>:<since us>' during its quarantine.

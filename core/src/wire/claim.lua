@@ -1,4 +1,4 @@
--- What all scripts begin with that give a lock to an owner.
+-- The common start of all scripts that give an owner a key.
 -- ARGV: owner, lease in ms, deadline in us by the clock of the server (0: none), text of the armed key ('': not compared),
 --   proposed token ('': none), most us that it may be ahead, the counter of each lock
 -- The counters are members of a sorted set, which is the last key. Its member 'floor' stands for each counter that it lacks.

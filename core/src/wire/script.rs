@@ -39,19 +39,19 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "d94ec457686081a0defb8e584254d5486656f114",
+    sha: "6d8fe3b313f453298c77f6f25788be97cd67709c",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "7489600044f4f0e15a36a78e11c0dadc53e90e58",
+    sha: "4e409a6ed764d80494bfb4760a3a8249f3b05f81",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
 /// Lets a node vote if it has lost no keys.
 pub const ARM: Script = Script {
-    sha: "26e49f0fec8b2b023b6cf085953de489b1e0ba1b",
+    sha: "b01c311745c073d079bca6747a224b7c9e2f3271",
     text: include_str!("arm.lua"),
 };
 
@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "91bc9942a6532077d264f4abc166301a552144f1",
+    sha: "f88ab5bc3eefcde9cc9cd10e9e4e7926d3fb27cb",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 
