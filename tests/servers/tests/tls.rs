@@ -1,6 +1,6 @@
 //! Encrypted connections to nodes, sentinels and a cluster, with client certificates from a private authority.
 //!
-//! `cargo test --profile fast -p quorlock-tests --test tls cost -- --ignored --nocapture` measures the cost of encryption.
+//! `cargo test --release -p quorlock-tests --test tls cost -- --ignored --nocapture` measures the cost of encryption.
 #![allow(
     clippy::indexing_slicing,
     clippy::unwrap_used,
@@ -220,10 +220,22 @@ fn allocations(url: &str, certificates: &Certificates) -> f64 {
     f64::from(u32::try_from(counted.count_total).unwrap()) / f64::from(PAIRS)
 }
 
-/// Encryption costs four allocations for a pair of acquire and release. The processor time is printed only, because it depends on
-/// the load of the machine, although the two clients take turns every few milliseconds.
 #[test]
-#[ignore = "a measurement of optimised code, for `sh tests/run bench`"]
+fn encryption_needs_four_more_allocations_for_a_pair() {
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let server = start(&certificates.secure(Options::new(), port));
+    let urls = [server.url(), format!("rediss://127.0.0.1:{port}")];
+    let [without, with] = urls.map(|url| allocations(&url, &certificates));
+    assert!(
+        without < 2.3 && with < 6.5,
+        "{without}, and {with} with TLS"
+    );
+}
+
+/// Only prints the processor time, because that depends on the load of the machine, although the two clients take turns every few
+/// milliseconds.
+#[test]
+#[ignore = "a measurement of optimised code"]
 fn the_cost_of_encryption() {
     const PAIRS: u32 = 100;
     const TURNS: usize = 200;
@@ -232,11 +244,8 @@ fn the_cost_of_encryption() {
     let server = start(&certificates.secure(Options::new(), port));
     stay_on_one_processor();
     let urls = [server.url(), format!("rediss://127.0.0.1:{port}")];
-    let [plain, encrypted] = urls
-        .clone()
-        .map(|url| build(quorlock_tokio::builder(), &url, settings(&certificates)));
-    let [without, with] = urls.each_ref().map(|url| allocations(url, &certificates));
-    println!("{without:.1} allocations for a pair, {with:.1} with TLS");
+    let [plain, encrypted] =
+        urls.map(|url| build(quorlock_tokio::builder(), &url, settings(&certificates)));
     let cost = |client: &Client| {
         let before = processor_time();
         block_on(take(client, PAIRS));
@@ -253,7 +262,6 @@ fn the_cost_of_encryption() {
         "{plain:?} for a pair, {encrypted:?} with TLS: {:.2} times",
         ratio(&middle)
     );
-    assert!(without < 2.3 && with < 6.5);
 }
 
 /// A client can't connect, and reports a problem with these words.
