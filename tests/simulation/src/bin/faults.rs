@@ -132,7 +132,10 @@ fn copy_sources(copy: &Path) {
         .output()
         .expect("git runs");
     let list = String::from_utf8(list.stdout).expect("names in UTF-8");
-    let files: BTreeSet<PathBuf> = list.split_terminator('\0').map(PathBuf::from).collect();
+    let files = list.split_terminator('\0').map(PathBuf::from);
+    // for each fault, cargo would link these programs again
+    let files = files.filter(|file| !file.starts_with("tests/simulation/src/bin"));
+    let files: BTreeSet<PathBuf> = files.collect();
     remove_others(copy, Path::new(""), &files);
     for file in files {
         let Ok(source) = fs::read(repository().join(&file)) else {
