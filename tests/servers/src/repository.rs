@@ -58,6 +58,25 @@ pub fn example(name: &str) -> PathBuf {
     profile().join("examples").join(name)
 }
 
+/// Calls `build` with a path to write to, unless `product` is newer than all its `sources`. Nextest runs each test in a process of its
+/// own, so a variable could not remember the product. Other processes may use it meanwhile, so it is replaced in one step.
+///
+/// # Panics
+/// If a source is missing, or `build` writes no file.
+pub fn build_if_old(product: &Path, sources: &[&Path], build: impl FnOnce(&Path)) {
+    let changed = |path: &Path| fs::metadata(path).and_then(|it| it.modified());
+    let sources = sources.iter().map(|it| changed(it).expect("a source"));
+    if changed(product).ok() > sources.max() {
+        return;
+    }
+    let directory = product.parent().expect("a directory");
+    fs::create_dir_all(directory).expect("a directory for the product");
+    let scratch = tempfile::tempdir_in(directory).expect("a temporary directory");
+    let unfinished = scratch.path().join("product");
+    build(&unfinished);
+    fs::rename(unfinished, product).expect("a product");
+}
+
 /// The directory where cargo puts test programs.
 ///
 /// # Panics

@@ -4,15 +4,16 @@
 
 use core::time::Duration;
 use std::env;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{self, Command};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
 
+use crate::repository::build_if_old;
 use crate::servers::Options;
 
 /// The source of the library.
@@ -54,7 +55,8 @@ impl Skew {
     /// Panics with the messages of the compiler if that fails.
     #[must_use]
     pub fn build(directory: &Path) -> Self {
-        let library = build_library(directory);
+        let library = directory.join("skew.so");
+        build_if_old(&library, &[Path::new(SOURCE)], compile);
         let directory = tempfile::Builder::new()
             .prefix("quorlock-skew-")
             .tempdir()
@@ -186,23 +188,13 @@ impl Setting {
     }
 }
 
-/// Compiles the library once in this process. It gets another name at first and is renamed at the end, because other processes
-/// may use the library at the same time.
-fn build_library(directory: &Path) -> PathBuf {
-    static BUILT: Mutex<Option<PathBuf>> = Mutex::new(None);
-    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(library) = built.as_ref().filter(|it| it.starts_with(directory)) {
-        return library.clone();
-    }
-    fs::create_dir_all(directory).expect("a directory for the clock library");
-    let library = directory.join("skew.so");
-    let unfinished = directory.join(format!("skew-{}.so", process::id()));
+fn compile(library: &Path) {
     let compiler = env::var_os("CC").unwrap_or_else(|| "cc".into());
     let output = Command::new(&compiler)
         .args([
             "-std=c11", "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o",
         ])
-        .args([unfinished.as_os_str(), SOURCE.as_ref()])
+        .args([library.as_os_str(), SOURCE.as_ref()])
         .output()
         .unwrap_or_else(|error| {
             panic!(
@@ -215,9 +207,6 @@ fn build_library(directory: &Path) -> PathBuf {
         "{SOURCE} does not compile:\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    fs::rename(&unfinished, &library).expect("moving the clock library to its place");
-    *built = Some(library.clone());
-    library
 }
 
 fn real_now() -> i64 {

@@ -21,7 +21,7 @@ use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::repository::{example, outside_of_cargo, profile};
+use quorlock_tests::repository::{build_if_old, example, outside_of_cargo, profile};
 use quorlock_tests::servers::{Options, Server};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -34,37 +34,40 @@ struct Work<'a> {
     nodes: &'a [String],
 }
 
-/// Builds the example in C, once in each process: `cargo test` runs the tests in threads of one process.
+/// Builds the example in C.
 fn c_example() -> PathBuf {
-    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(compile).clone()
+    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("counter");
+    let [source, header] = ["examples/counter.c", "quorlock.h"].map(|it| c_package().join(it));
+    build_if_old(&program, &[&source, &header, c_library()], |program| {
+        link("cc", &["-std=c11"], &source, program);
+    });
+    program
 }
 
-fn compile() -> PathBuf {
-    // nextest runs each test in a process of its own
-    let name = format!("counter-{}", std::process::id());
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let source = c_package().join("examples/counter.c");
-    link("cc", &["-std=c11"], &source, &program);
-    program
+/// Builds the library for C, once in each process.
+fn c_library() -> &'static Path {
+    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
+    LIBRARY.get_or_init(|| {
+        let built = outside_of_cargo(env!("CARGO"))
+            .args(["build", "-q", "-p", "quorlock-c"])
+            .status();
+        assert!(built.unwrap().success());
+        profile().join("libquorlock_c.a")
+    })
 }
 
 fn c_package() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../adapters/c")
 }
 
-/// Builds the library for C, and a program that uses it.
+/// Builds a program that uses the library for C.
 fn link(compiler: &str, options: &[&str], source: &Path, program: &Path) {
-    let built = outside_of_cargo(env!("CARGO"))
-        .args(["build", "-q", "-p", "quorlock-c"])
-        .status();
-    assert!(built.unwrap().success());
     let linked = Command::new(compiler)
         .args(options)
         .args(["-Wall", "-Wextra", "-Werror", "-I"])
         .arg(c_package())
         .arg(source)
-        .arg(profile().join("libquorlock_c.a"))
+        .arg(c_library())
         .args(["-lm", "-o"])
         .arg(program)
         .status();
