@@ -197,7 +197,7 @@ pub enum RequestError {
     /// Nodes can only mark a job as done under a single key.
     #[error("a job with several keys can't be marked as done: lock one key")]
     SeveralInJob,
-    /// [`Fairness::Queue`] has a `place` below 10 ms.
+    /// [`Fairness::Queue`] has a `place_ttl` below 10 ms.
     #[error("a place in a fair queue lasts {place_ttl:?}, and must last at least 10 ms")]
     PlaceTooShort {
         /// [`Fairness::Queue`].
