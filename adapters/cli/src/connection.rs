@@ -29,7 +29,10 @@ pub(crate) struct AdminConnection {
 }
 
 /// Fails if `work` takes longer than `patience`.
-async fn within<T>(patience: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn within<T>(
+    patience: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let no_answer = |_| io::Error::other(format!("no answer in {patience:?}: try a longer --wait"));
     timeout(patience, work).await.map_err(no_answer)?
 }

@@ -1,5 +1,6 @@
 //! `quorlock list`: which locks are held.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -37,7 +38,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             let mut observer = Observer::start(&args.ask, &group, Fencing::Off).await?;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
-            let answers = observer.ask_all(|node| locks_of(node, pattern, is_cluster));
+            let answers =
+                observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
             // a seed that is cut off may have given the client an old map of slots
             let seeds = observer.ask_other_seeds(async |mut seed| cluster_error(&mut seed).await);
             let (answers, seeds) = join(answers, seeds).await;
@@ -95,7 +97,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             }
             // ask once for all locks, because `CLIENT LIST` blocks a server with many clients
             let locks = held.iter().map(|(_, status)| status);
-            observer.find_holders(locks).await;
+            observer.find_holders(locks, Duration::MAX).await;
             for (key, status) in held {
                 let line = observer.line(key.clone(), &status);
                 if listed.insert((key.clone(), line.holding.state())) {

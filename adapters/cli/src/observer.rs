@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
 use crate::client::{builder, start};
-use crate::connection::AdminConnection;
+use crate::connection::{AdminConnection, within};
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, PasswordFile};
 use crate::report::{KeyNames, Millis, complain, span};
@@ -29,6 +29,7 @@ pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 const ID: usize = 8;
 
 /// A client that takes no locks.
+#[derive(Clone)]
 pub(crate) struct Observer {
     pub(crate) client: Client,
     urls: Vec<NodeUrl>,
@@ -196,15 +197,19 @@ impl Observer {
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the
-    /// holders of other locks.
-    pub(crate) async fn find_holders(&mut self, locks: impl IntoIterator<Item = &LockStatus>) {
+    /// holders of other locks. Each node may take up to `limit`.
+    pub(crate) async fn find_holders(
+        &mut self,
+        locks: impl IntoIterator<Item = &LockStatus>,
+        limit: Duration,
+    ) {
         let ids: HashSet<_> = locks.into_iter().filter_map(client_id).collect();
         if ids.iter().all(|id| self.names.contains_key(id)) {
             return;
         }
         // `watch` would collect names without end, and the nodes list all connected clients again
         self.names.retain(|id, _| ids.contains(id));
-        for (_, answer) in self.ask_all(clients).await {
+        for (_, answer) in self.ask_all(limit, clients).await {
             let Ok(known) = answer else { continue };
             let known = known.into_iter().map(|(id, name)| (id, Some(name)));
             self.names.extend(known);
@@ -216,13 +221,14 @@ impl Observer {
     }
 
     /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results by the names of the
-    /// nodes.
+    /// nodes. The `limit` applies to each node, so that a slow one does not hide the answers of the others.
     pub(crate) async fn ask_all<T, F: Future<Output = io::Result<T>>>(
         &self,
+        limit: Duration,
         ask: impl Fn(AdminConnection) -> F,
     ) -> Vec<(String, io::Result<T>)> {
         let ask_node = async |node: NodeStatus| {
-            let answer = self.connect(&node).and_then(&ask).await;
+            let answer = within(limit, self.connect(&node).and_then(&ask)).await;
             (node.name, answer)
         };
         join_all(self.client.nodes().into_iter().map(ask_node)).await

@@ -1,8 +1,10 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
 use core::fmt;
+use core::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -66,29 +68,14 @@ pub(crate) fn status(
         let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
         let mut observer = Observer::start(args, &group, args.votes.fencing).await?;
         let client = observer.client.clone();
-        let mut nodes = client.nodes();
-        let (mut lock, mut kept) = (None, None);
-        if let Some(key) = key {
+        let (prober, before) = (observer.clone(), client.nodes());
+        let probe = || refused_writes(&prober, args.votes.fencing, left());
+        let (mut nodes, mut lock, mut kept) = (before.clone(), None, None);
+        let reading = async {
+            let Some(key) = key else { return Ok(()) };
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
-                let former = status;
-                status = client.unlock(&key).await.map_err(Failed::usage)?;
-                kept = why_kept(&former, &status, client.votes_needed());
-                if kept.is_none() && timeout(left(), observer.is_cut_off(&status)).await == Ok(true)
-                {
-                    kept = Some(CUT_OFF);
-                }
-                if kept.is_none() && former.holder == Holder::Free {
-                    complain("the lock was free already");
-                }
-                for (name, stored) in &status.nodes {
-                    let has_refused = kept.is_none() && has_old_key(&former, stored);
-                    if has_refused || stored.is_err() {
-                        complain(format!(
-                            "{name} may still have the key: check it later with `quorlock status`"
-                        ));
-                    }
-                }
+                (status, kept) = take_away(&observer, &key, &status, left).await?;
             }
             // a redirect may have led to a new node
             nodes = client.nodes();
@@ -98,8 +85,19 @@ pub(crate) fn status(
                 nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
             }
             // if this takes too long, the line shows the owner instead of the client's name
-            let _ = timeout(left(), observer.find_holders([&status])).await;
+            observer.find_holders([&status], left()).await;
             lock = Some((observer.line(key, &status), status));
+            Ok(())
+        };
+        // both run at the same time, because a slow node may delay either of them until the time is over
+        let (mut refusals, read) = join(probe(), reading).await;
+        read?;
+        // a node may have begun to vote after the probes have started
+        if nodes
+            .iter()
+            .any(|it| it.problem.is_none() && !before.contains(it))
+        {
+            refusals.extend(probe().await);
         }
         let votes_needed = if client.is_cluster() && lock.is_none() {
             // all primaries must vote, and the client must know one for each slot
@@ -111,9 +109,9 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        // if this takes too long, the nodes count as the client knows them
-        let probing = note_refused_writes(&mut nodes, &observer, args.votes.fencing);
-        let _ = timeout(left(), probing).await;
+        for (name, error) in refusals {
+            note_refusal(&mut nodes, &name, error);
+        }
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
             (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
@@ -124,9 +122,42 @@ pub(crate) fn status(
     })
 }
 
+/// Takes a lock away from its `former` holder. Returns the new state, and the reason if that holder may still have the lock. `left`
+/// returns the remaining time.
+async fn take_away(
+    observer: &Observer,
+    key: &Bytes,
+    former: &LockStatus,
+    left: impl Fn() -> Duration,
+) -> Result<(LockStatus, Option<&'static str>), Failed> {
+    let status = observer.client.unlock(key).await.map_err(Failed::usage)?;
+    let mut kept = why_kept(former, &status, observer.client.votes_needed());
+    if kept.is_none() && timeout(left(), observer.is_cut_off(&status)).await == Ok(true) {
+        kept = Some(CUT_OFF);
+    }
+    if kept.is_none() && former.holder == Holder::Free {
+        complain("the lock was free already");
+    }
+    for (name, stored) in &status.nodes {
+        let has_refused = kept.is_none() && has_old_key(former, stored);
+        if has_refused || stored.is_err() {
+            complain(format!(
+                "{name} may still have the key: check it later with `quorlock status`"
+            ));
+        }
+    }
+    Ok((status, kept))
+}
+
 /// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
 /// Nor does it vote if it has no Lua, or if this user can't read its clock or its token counters.
-async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fencing: Fencing) {
+///
+/// Returns the names of such nodes, and their errors. A node that takes longer than `limit` counts as the client knows it.
+async fn refused_writes(
+    observer: &Observer,
+    fencing: Fencing,
+    limit: Duration,
+) -> Vec<(String, ServerError)> {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
@@ -155,14 +186,16 @@ async fn note_refused_writes(nodes: &mut [NodeStatus], observer: &Observer, fenc
     probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
     let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
-    let answers = observer.ask_all(async |mut node| node.call_all(&probes, error).await);
+    let answers = observer.ask_all(limit, async |mut node| node.call_all(&probes, error).await);
+    let mut refusals = Vec::new();
     for (name, answer) in answers.await {
         for (probe, error) in probes.iter().zip(answer.into_iter().flatten()) {
             if let Some(error) = error.filter(|it| is_refusal(probe, it.message())) {
-                note_refusal(nodes, &name, error);
+                refusals.push((name.clone(), error));
             }
         }
     }
+    refusals
 }
 
 fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {
@@ -307,10 +340,7 @@ mod tests {
     fn unlock_fails_if_only_the_last_read_shows_a_holder() {
         let after_silence = |now| why_kept(&of_one_node(Holder::Unknown), &of_one_node(now), 1);
         let (owner, left) = (Bytes::from("owner"), None);
-        for now in [
-            Holder::Held { owner, left },
-            Holder::Done(core::time::Duration::MAX),
-        ] {
+        for now in [Holder::Held { owner, left }, Holder::Done(Duration::MAX)] {
             assert!(after_silence(now).is_some_and(|it| it.contains("--wait")));
         }
         assert_eq!(after_silence(Holder::Free), None);
@@ -328,7 +358,7 @@ mod tests {
             nodes.extend(stored);
             LockStatus { holder, nodes }
         };
-        let former = status(Holder::Done(core::time::Duration::MAX), [Some("mark"); 3]);
+        let former = status(Holder::Done(Duration::MAX), [Some("mark"); 3]);
         for (owner, is_kept) in [("waiter", false), ("mark", true)] {
             let now = status(Holder::Unknown, [Some(owner), None, None]);
             assert_eq!(why_kept(&former, &now, 3).is_some(), is_kept, "{owner}");

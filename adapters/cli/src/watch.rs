@@ -61,7 +61,7 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
     loop {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
-        observer.find_holders([&status]).await;
+        observer.find_holders([&status], Duration::MAX).await;
         let lock = observer.line(args.key.clone(), &status);
         let mut text = String::new();
         // two clients may have the same name and address

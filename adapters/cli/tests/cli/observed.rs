@@ -199,7 +199,7 @@ fn each_change_of_a_lock_is_a_line() {
 }
 
 /// Opens a connection as the client `name` with the id `digit`, and gives the lock `key` to this client.
-fn hold_as(server: &Server, name: &str, digit: &str) -> Connection {
+pub(crate) fn hold_as(server: &Server, name: &str, digit: &str) -> Connection {
     let mut holder = Connection::to(server);
     holder.order(&["CLIENT", "SETNAME", &format!("{name}@{}", digit.repeat(8))]);
     holder.order(&["SET", "key", &format!("{}-{:016}", digit.repeat(32), 1)]);

@@ -8,6 +8,7 @@ use quorlock_tests::servers::{Fleet, Make, Options, Server};
 use quorlock_tests::{on_each_make, ports, turn};
 use serde_json::Value;
 
+use super::observed::hold_as;
 use super::support::{Marks, Outcome, outcome, quorlock_on, run_on, run_script};
 
 fn status(urls: &[String], arguments: &[&str]) -> Outcome {
@@ -383,6 +384,29 @@ fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
     assert!(told.stdout.contains("held by"), "{}", told.stdout);
     let took = began.elapsed();
     assert!(took < Duration::from_secs(4), "{took:?}");
+}
+
+/// Two nodes answer at once, and the time is over before the third one has answered.
+#[test]
+fn a_slow_node_does_not_hide_the_answers_of_the_others() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let proxy = hold_key_far_away(&fleet[2], Duration::from_millis(400));
+    let _holders = [&fleet[0], &fleet[1]].map(|server| {
+        let mut holder = hold_as(server, "billing", "a");
+        holder.order(&["CONFIG", "SET", "maxmemory", "1"]);
+        holder
+    });
+    let slow = format!("redis://{}", proxy.address());
+    let urls = [fleet[0].url(), fleet[1].url(), slow];
+    for (arguments, words) in [
+        (&["--wait", "4s"][..], "OOM"),
+        (&["--wait", "4s", "key"], "`key`: held by billing"),
+    ] {
+        let told = status(&urls, arguments);
+        assert_eq!(told.code(), 69, "{}", told.stdout);
+        assert!(told.stdout.contains(words), "{}", told.stdout);
+    }
 }
 
 /// The server checks the rights first, so the handshake's trial on the token counters shows nothing about a replica.
