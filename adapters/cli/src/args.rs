@@ -11,7 +11,6 @@ use std::env;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use clap::builder::{
@@ -21,7 +20,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
-    Credentials, Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Tls, Ttl,
+    Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl,
 };
 use serde::{Deserialize, Serialize};
 
@@ -362,14 +361,6 @@ pub(crate) struct NodeArgs {
     /// its start.
     #[arg(long, default_value = "10s", value_parser = max_ttl, env = "QUORLOCK_MAX_TTL")]
     pub(crate) max_ttl: Ttl,
-
-    /// The last content of the password file. The file may be a pipe, which can be read only once.
-    #[arg(skip)]
-    pub(crate) last_credentials: Arc<Mutex<Option<Credentials>>>,
-
-    /// The TLS settings, after their files were read. They may be pipes too.
-    #[arg(skip)]
-    pub(crate) tls: OnceLock<Tls>,
 }
 
 /// How nodes vote.

@@ -20,7 +20,7 @@ use crate::args::ArmArgs;
 use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
-use crate::nodes::NodeGroup;
+use crate::nodes::{NodeGroup, Secrets};
 use crate::report::Millis;
 
 /// The result for one node.
@@ -58,23 +58,26 @@ enum ArmOutcome {
 /// Asks all nodes. Returns the results and the exit status.
 ///
 /// # Errors
-/// There are no nodes, or a URL is not valid.
+/// There are no nodes, or a URL or a file is not valid.
 pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
     if args.nodes.cluster {
         return Err(Failed::usage(ConfigError::ClusterStrict));
     }
-    let mut groups = Vec::new();
-    for group in NodeGroup::all(&args.nodes)? {
-        groups.push(arm_group(group.nodes(&args.nodes)?, args));
+    let groups = NodeGroup::all(&args.nodes)?;
+    let secrets = Secrets::read(&args.nodes)?;
+    let mut arming = Vec::new();
+    for group in groups {
+        arming.push(arm_group(group.nodes()?, args, &secrets));
     }
-    let all = block_on(async { Ok(join_all(groups).await.concat()) })?;
+    let all = block_on(async { Ok(join_all(arming).await.concat()) })?;
     let exit = exit_of(&all);
     Ok((all, exit))
 }
 
 /// Asks the nodes of one group. A server may vote in several groups, but only once in each.
-async fn arm_group(nodes: Vec<NodeUrl>, args: &ArmArgs) -> Vec<Armed> {
-    let answers = join_all(nodes.iter().map(|node| ask(node.clone(), args))).await;
+async fn arm_group(nodes: Vec<NodeUrl>, args: &ArmArgs, secrets: &Secrets) -> Vec<Armed> {
+    let ask = |node: &NodeUrl| ask(secrets.add_to(node.clone()), args);
+    let answers = join_all(nodes.iter().map(ask)).await;
     let mut known = HashMap::new();
     let mut all = Vec::new();
     for (node, answer) in nodes.iter().map(NodeUrl::name).zip(answers) {

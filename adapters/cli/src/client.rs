@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
 use crate::exit::{Exit, Failed};
-use crate::nodes::{GroupKeys, PasswordFile, tls};
+use crate::nodes::{GroupKeys, Secrets};
 use crate::report::{NodeLine, Report, RunEvent};
 
 /// If the end of a quarantine moves by more than this, it is a new quarantine.
@@ -40,10 +40,11 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failed>>) -> Resu
 /// The builder for a client with the options of the command line. The servers show the process id in `CLIENT LIST`.
 ///
 /// # Errors
-/// A URL or a file is not valid.
+/// A URL is not valid.
 pub(crate) fn builder(
     nodes: &NodeArgs,
     votes: &VoteArgs,
+    secrets: &Secrets,
     urls: &[String],
 ) -> Result<Builder, Failed> {
     let fairness = if votes.fair {
@@ -58,15 +59,15 @@ pub(crate) fn builder(
         .fencing(votes.fencing)
         .max_ttl(nodes.max_ttl)
         .accept_eviction(nodes.accept_eviction)
-        .tls(tls(nodes)?)
+        .tls(secrets.tls.clone())
         .client_name(format!("quorlock:{}", std::process::id()));
-    if let Some(file) = PasswordFile::of(nodes) {
+    if let Some(file) = secrets.password.clone() {
         builder = builder.logins(move || {
-            let login = file.read().map(|credentials| Login {
-                credentials,
+            let login = Login {
+                credentials: file.credentials(),
                 renew_after: None,
-            });
-            async { login }
+            };
+            async { Ok(login) }
         });
     }
     if let Some(replication) = votes.replicas.replication() {
@@ -110,6 +111,7 @@ impl Clients {
     /// The configuration is not valid.
     pub(crate) fn start(
         args: &RunArgs,
+        secrets: &Secrets,
         groups: Vec<GroupKeys>,
         patience: Duration,
         report: &Report,
@@ -119,7 +121,8 @@ impl Clients {
             ..Timing::DEFAULT
         };
         let connect = |keys: GroupKeys| {
-            let builder = builder(&args.nodes, &args.votes, &keys.group.urls)?.timing(timing);
+            let builder =
+                builder(&args.nodes, &args.votes, secrets, &keys.group.urls)?.timing(timing);
             let builder = if args.embedded.is_some() {
                 // an embedded node has not forgotten any lock
                 builder.restart_check(RestartCheck::Off)

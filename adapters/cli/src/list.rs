@@ -14,7 +14,7 @@ use crate::args::ListArgs;
 use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
-use crate::nodes::NodeGroup;
+use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{KeyLine, Observer, cluster_error, text};
 use crate::report::complain;
 
@@ -30,12 +30,13 @@ const AT_ONCE: usize = 1_000;
 /// There are no nodes, or the configuration is not valid.
 pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
     let groups = NodeGroup::all(&args.ask.nodes)?;
+    let secrets = Secrets::read(&args.ask.nodes)?;
     block_on(async {
         let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
         // shards may share their servers, and then each of them finds the same lock
         let mut listed = BTreeSet::new();
         for group in groups {
-            let mut observer = Observer::start(&args.ask, &group, Fencing::Off).await?;
+            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off).await?;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers =

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::env::{self, VarError};
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -97,22 +97,12 @@ impl NodeGroup {
         Ok(groups)
     }
 
-    /// The nodes with the credentials and TLS settings of the command line.
+    /// The nodes, without the [`Secrets`].
     ///
     /// # Errors
-    /// A URL or a file is not valid.
-    pub(crate) fn nodes(&self, args: &NodeArgs) -> Result<Vec<NodeUrl>, Failed> {
-        let tls = tls(args)?;
-        let credentials = PasswordFile::of(args).map(|file| file.read());
-        let credentials = credentials.transpose().map_err(Failed::usage)?;
-        let parse = |url: &String| {
-            let mut node: NodeUrl = url.parse().map_err(Failed::usage)?;
-            node.set_tls(&tls);
-            if let Some(credentials) = &credentials {
-                node.set_credentials(credentials.clone());
-            }
-            Ok(node)
-        };
+    /// A URL is not valid.
+    pub(crate) fn nodes(&self) -> Result<Vec<NodeUrl>, Failed> {
+        let parse = |url: &String| url.parse().map_err(Failed::usage);
         self.urls.iter().map(parse).collect()
     }
 
@@ -163,82 +153,83 @@ pub(crate) fn embedded(count: u8, replicas: u8) -> Result<(NodeGroup, Vec<Server
     Ok((NodeGroup::only(urls), servers))
 }
 
+/// The password and the TLS settings of the command line.
+#[derive(Clone, Debug)]
+pub(crate) struct Secrets {
+    pub(crate) password: Option<PasswordFile>,
+    pub(crate) tls: Tls,
+}
+
+impl Secrets {
+    /// Reads the files. They may be pipes, so this may block: call it only once, and before any clock starts.
+    ///
+    /// # Errors
+    /// A file can't be read, or is not valid.
+    pub(crate) fn read(args: &NodeArgs) -> Result<Self, Failed> {
+        let open = |path| PasswordFile::open(path, args.user.clone());
+        Ok(Self {
+            password: args.password_file.clone().map(open).transpose()?,
+            tls: tls(args)?,
+        })
+    }
+
+    /// Gives a node the TLS settings and the present password.
+    pub(crate) fn add_to(&self, mut node: NodeUrl) -> NodeUrl {
+        node.set_tls(&self.tls);
+        if let Some(file) = &self.password {
+            node.set_credentials(file.credentials());
+        }
+        node
+    }
+}
+
 /// The file of `--password-file`, and the user of `--user`.
 #[derive(Clone, Debug)]
 pub(crate) struct PasswordFile {
     path: PathBuf,
-    user: Option<String>,
-    last: Arc<Mutex<Option<Credentials>>>,
+    last: Arc<Mutex<Credentials>>,
 }
 
 impl PasswordFile {
-    pub(crate) fn of(args: &NodeArgs) -> Option<Self> {
-        Some(Self {
-            path: args.password_file.clone()?,
-            user: args.user.clone(),
-            last: Arc::clone(&args.last_credentials),
-        })
-    }
-
-    /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
-    ///
-    /// # Errors
-    /// This is the first call, and the file can't be read.
-    pub(crate) fn read(&self) -> io::Result<Credentials> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let credentials = match last.take() {
-            None => self.read_file()?,
-            Some(last) if self.path.is_file() => {
-                let present = self.read_file().ok();
-                present.filter(|it| !it.password.is_empty()).unwrap_or(last)
-            }
-            // a second read of a pipe could block forever
-            Some(last) => last,
-        };
-        Ok(last.insert(credentials).clone())
-    }
-
-    fn read_file(&self) -> io::Result<Credentials> {
-        let text = fs::read_to_string(&self.path);
-        let name = |error| {
-            io::Error::other(if self.path.is_absolute() || self.path.exists() {
-                format!("{}: {error}", self.path.display())
+    fn open(path: PathBuf, username: Option<String>) -> Result<Self, Failed> {
+        let password = read_password(&path).map_err(|error| {
+            Failed::usage(if path.is_absolute() || path.exists() {
+                format!("{}: {error}", path.display())
             } else {
                 // the user may have given the password itself
                 format!(
                     "the file of --password-file can't be read: {error}; give the name of a file, not the password"
                 )
             })
-        };
-        Ok(Credentials {
-            username: self.user.clone(),
-            password: text
-                .map_err(name)?
-                .trim_end_matches(['\r', '\n'])
-                .to_owned(),
-        })
+        })?;
+        let last = Arc::new(Mutex::new(Credentials { username, password }));
+        Ok(Self { path, last })
+    }
+
+    /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
+    pub(crate) fn credentials(&self) -> Credentials {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        // a second read of a pipe could block forever
+        if self.path.is_file()
+            && let Ok(password) = read_password(&self.path)
+            && !password.is_empty()
+        {
+            last.password = password;
+        }
+        last.clone()
     }
 }
 
-/// Reads the password and the certificates for the first time. This may block, because their files may be pipes.
-///
-/// # Errors
-/// A file can't be read, or is not valid.
-pub(crate) fn read_secrets(args: &NodeArgs) -> Result<(), Failed> {
-    if let Some(file) = PasswordFile::of(args) {
-        file.read().map_err(Failed::usage)?;
-    }
-    tls(args).map(drop)
+fn read_password(path: &Path) -> io::Result<String> {
+    let text = fs::read_to_string(path)?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// The TLS settings of the command line.
 ///
 /// # Errors
 /// A file can't be read, or has no valid certificate or key.
-pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
-    if let Some(tls) = args.tls.get() {
-        return Ok(tls.clone());
-    }
+fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     let failed = |files: &dyn Display, error| {
         if let TlsError::File(..) | TlsError::TextForFile = error {
             // `File` already names the file. With `TextForFile`, the name may be a private key.
@@ -260,7 +251,7 @@ pub(crate) fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     if let Some(name) = &args.server_name {
         tls = tls.server_name(name).map_err(Failed::usage)?;
     }
-    Ok(args.tls.get_or_init(|| tls).clone())
+    Ok(tls)
 }
 
 /// The shards, if there are any. The command line takes precedence over the environment.

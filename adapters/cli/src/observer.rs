@@ -19,7 +19,7 @@ use crate::args::AskArgs;
 use crate::client::{builder, start};
 use crate::connection::{AdminConnection, within};
 use crate::exit::Failed;
-use crate::nodes::{NodeGroup, PasswordFile};
+use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{KeyNames, Millis, complain, span};
 
 /// The error of a node that refuses all keys. Another `CLUSTERDOWN` concerns only one slot.
@@ -33,7 +33,7 @@ const ID: usize = 8;
 pub(crate) struct Observer {
     pub(crate) client: Client,
     urls: Vec<NodeUrl>,
-    password: Option<PasswordFile>,
+    secrets: Secrets,
     accept_eviction: bool,
     /// Longer than `patience`, because it includes the wait for sentinels that are frozen.
     connect_timeout: Duration,
@@ -118,6 +118,7 @@ impl Observer {
     /// The configuration is not valid.
     pub(crate) async fn start(
         args: &AskArgs,
+        secrets: &Secrets,
         group: &NodeGroup,
         fencing: Fencing,
     ) -> Result<Self, Failed> {
@@ -129,7 +130,7 @@ impl Observer {
             round_timeout: patience,
             ..Timing::DEFAULT
         };
-        let mut builder = builder(&args.nodes, &args.votes, &group.urls)?
+        let mut builder = builder(&args.nodes, &args.votes, secrets, &group.urls)?
             .timing(timing)
             .fencing(fencing);
         if let Some(mut replication) = args.votes.replicas.replication() {
@@ -166,8 +167,8 @@ impl Observer {
         }
         Ok(Self {
             client,
-            urls: group.nodes(&args.nodes)?,
-            password: PasswordFile::of(&args.nodes),
+            urls: group.nodes()?,
+            secrets: secrets.clone(),
             accept_eviction: args.nodes.accept_eviction,
             connect_timeout: timing.connect_timeout,
             patience,
@@ -271,13 +272,10 @@ impl Observer {
         self.open(url).await
     }
 
-    async fn open(&self, mut url: NodeUrl) -> io::Result<AdminConnection> {
-        if let Some(file) = &self.password {
-            // the password may have changed since the command has started
-            url.set_credentials(file.read()?);
-        }
+    async fn open(&self, url: NodeUrl) -> io::Result<AdminConnection> {
         AdminConnection::open(
-            url,
+            // the password may have changed since the command has started
+            self.secrets.add_to(url),
             self.accept_eviction,
             self.connect_timeout,
             self.patience,

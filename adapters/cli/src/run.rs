@@ -17,7 +17,7 @@ use crate::client::{Clients, block_on};
 use crate::console::{Console, start_log};
 use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
-use crate::nodes::{self, GroupKeys};
+use crate::nodes::{self, GroupKeys, Secrets};
 use crate::report::{
     self, AcquiredLine, DoneLine, KeyNames, Millis, ReleasedLine, Report, RunEvent, unix_millis,
 };
@@ -41,7 +41,7 @@ const LAST_LINES: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
     // this comes first, so that a signal still ends the wait for a pipe
-    let secrets = nodes::read_secrets(&args.nodes);
+    let secrets = Secrets::read(&args.nodes);
     let signals = match Signals::start() {
         Ok(signals) => signals,
         Err(error) => return report::end(Err(Failed::system("signals can't be caught", error))),
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
         Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
     };
     let report = Report::new(console.clone(), args.json, args.quiet);
-    let ran = secrets.and_then(|()| start(args, signals, console, &report));
+    let ran = secrets.and_then(|secrets| start(args, &secrets, signals, console, &report));
     let exit = ran.unwrap_or_else(|failed| {
         let exit = failed.exit;
         report.say(&RunEvent::Failed(failed));
@@ -63,6 +63,7 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
 
 fn start(
     args: &RunArgs,
+    secrets: &Secrets,
     signals: Signals,
     console: Console,
     report: &Report,
@@ -98,11 +99,12 @@ fn start(
         }
         None => (GroupKeys::of(&args.nodes, &locked)?, Vec::new()),
     };
-    block_on(session(args, &keys, groups, signals, report))
+    block_on(session(args, secrets, &keys, groups, signals, report))
 }
 
 async fn session(
     args: &RunArgs,
+    secrets: &Secrets,
     keys: &Keys,
     groups: Vec<GroupKeys>,
     signals: Signals,
@@ -114,7 +116,7 @@ async fn session(
             error,
         )
     })?;
-    let clients = Clients::start(args, groups, CLOSE, report)?;
+    let clients = Clients::start(args, secrets, groups, CLOSE, report)?;
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
         let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());

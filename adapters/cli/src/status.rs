@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
-use crate::nodes::NodeGroup;
+use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{CLUSTER_DOWN, Holding, KeyLine, Observer, text};
 use crate::report::{Millis, NodeLine, Readiness, complain};
 
@@ -63,10 +63,11 @@ pub(crate) fn status(
         Some(key) => NodeGroup::of_key(&args.nodes, key)?,
         None => NodeGroup::of_all_keys(&args.nodes)?,
     };
+    let secrets = Secrets::read(&args.nodes)?;
     block_on(async {
         let began = Instant::now();
         let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
-        let mut observer = Observer::start(args, &group, args.votes.fencing).await?;
+        let mut observer = Observer::start(args, &secrets, &group, args.votes.fencing).await?;
         let client = observer.client.clone();
         let (prober, before) = (observer.clone(), client.nodes());
         let probe = || refused_writes(&prober, args.votes.fencing, left());

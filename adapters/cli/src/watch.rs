@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::args::LockArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
-use crate::nodes::NodeGroup;
+use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{KeyLine, Observer, client_id};
 use crate::report::{self, json, printable, unix_millis, written};
 
@@ -54,7 +54,8 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 
 async fn look(args: &LockArgs) -> Result<(), Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, &args.key)?;
-    let mut observer = Observer::start(&args.ask, &group, Fencing::Off).await?;
+    let secrets = Secrets::read(&args.ask.nodes)?;
+    let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());

@@ -212,6 +212,28 @@ fn secrets_come_from_pipes() {
     }
 }
 
+/// As with `--password-file <(pass redis)`, which asks the user for a passphrase.
+#[test]
+fn the_wait_for_a_password_is_no_part_of_the_wait_for_the_nodes() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new().with_password("s3cret"));
+    let url = [server.address().to_string()];
+    let start = |subcommand| {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut command = quorlock_on(subcommand, &url, &["--password-file", "/dev/stdin", "key"]);
+        command.stdin(reader);
+        (Running::start(command), writer)
+    };
+    let started = ["list", "status", "unlock"].map(start);
+    thread::sleep(Duration::from_millis(2_500));
+    for (running, mut writer) in started {
+        writer.write_all(b"s3cret").unwrap();
+        drop(writer);
+        let outcome = running.finish();
+        assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+    }
+}
+
 #[test]
 fn a_signal_ends_the_wait_for_a_password() {
     let marks = Marks::new();
