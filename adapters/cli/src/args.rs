@@ -523,7 +523,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Print more log lines on stderr: -v info, -vv debug, -vvv trace. RUST_LOG takes precedence.
+    /// Print more log lines on stderr: -v info, -vv debug, -vvv trace. A valid RUST_LOG takes precedence.
     #[arg(long, short, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 

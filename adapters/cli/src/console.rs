@@ -12,8 +12,6 @@ use std::thread;
 use nix::sys::signal::{SIGXFSZ, SigSet};
 use tracing_subscriber::EnvFilter;
 
-use crate::exit::Failed;
-
 const QUEUE: usize = 1_024;
 
 /// A handle for writing to stderr. All clones share one queue.
@@ -92,9 +90,8 @@ fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
 /// default is warnings, or errors if the command is `quiet`. The default leaves out warnings about nodes, because the
 /// [report](crate::report) has them.
 ///
-/// # Errors
-/// `RUST_LOG` is not valid.
-pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) -> Result<(), Failed> {
+/// A `RUST_LOG` that is not valid gives only a warning, because it may be meant for the command.
+pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) {
     let level = match verbose {
         0 if quiet => "error",
         0 => "warn,quorlock_driver::nodes=off",
@@ -103,19 +100,20 @@ pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) -> Result<()
         _ => "trace",
     };
     let is_set = env::var_os(EnvFilter::DEFAULT_ENV).is_some_and(|value| !value.is_empty());
-    let filter = if is_set {
-        EnvFilter::try_from_default_env()
-    } else {
-        Ok(EnvFilter::new(level))
+    let (filter, error) = match is_set.then(EnvFilter::try_from_default_env) {
+        Some(Ok(filter)) => (filter, None),
+        Some(Err(error)) => (EnvFilter::new(level), Some(error)),
+        None => (EnvFilter::new(level), None),
     };
-    let filter = filter.map_err(|error| Failed::usage(format_args!("RUST_LOG: {error}")))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(false)
         .with_writer(move || console.clone());
     // this fails only if a log exists, and nothing else starts one
     let _ = subscriber.try_init();
-    Ok(())
+    if let Some(error) = error {
+        tracing::warn!(%error, "quorlock can't parse RUST_LOG, and ignores it; the command still gets it");
+    }
 }
 
 #[cfg(test)]

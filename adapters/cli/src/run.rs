@@ -68,7 +68,7 @@ fn start(
     console: Console,
     report: &Report,
 ) -> Result<Exit, Failed> {
-    start_log(console, args.verbose, args.quiet || args.json)?;
+    start_log(console, args.verbose, args.quiet || args.json);
     let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
         let lease = match args.ticket {

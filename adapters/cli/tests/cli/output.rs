@@ -125,11 +125,21 @@ fn logs_come_with_the_verbose_option_or_the_variable() {
             outcome.stderr
         );
     }
-    let mut wrong = run_on(&fleet.urls(), &["key", "--", "true"]);
-    wrong.env("RUST_LOG", "quorlock=loud");
-    let outcome = outcome(wrong);
-    assert_eq!(outcome.code(), 64);
-    assert!(outcome.stderr.contains("RUST_LOG"), "{}", outcome.stderr);
+}
+
+/// The command inherits the variable. The first value is valid for `env_logger`.
+#[test]
+fn a_log_variable_that_is_not_valid_gives_one_warning() {
+    let _turn = turn::take();
+    for value in ["myapp=debug/foo", "quorlock=loud"] {
+        let mut command = run_on(&[], &["--embedded", "1", "key", "printenv", "RUST_LOG"]);
+        command.env("RUST_LOG", value);
+        let outcome = outcome(command);
+        assert_eq!((outcome.code(), outcome.stdout.trim()), (0, value));
+        let log = outcome.stderr.lines();
+        let log: Vec<_> = log.filter(|it| !it.starts_with("quorlock: ")).collect();
+        assert!(log.len() == 1 && log[0].contains("RUST_LOG"), "{log:?}");
+    }
 }
 
 /// The client repeats a refused renewal many times a second.
