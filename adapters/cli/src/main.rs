@@ -45,6 +45,7 @@ fn main() -> ExitCode {
     if let Some(exit) = keeper::run_helper() {
         return exit.end();
     }
+    signals::let_signals_end_first_process();
     let exit = match Cli::read(std::env::args_os()) {
         Ok(Cli { command }) => match command {
             Action::Arm(args) => report::answer(arm::arm(&args), args.json),

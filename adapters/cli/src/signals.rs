@@ -1,11 +1,14 @@
-//! Catches signals, so that they do not end the process.
+//! Catches signals, and decides whether they end the process.
 
+use core::sync::atomic::{AtomicBool, Ordering};
 use std::fs;
 use std::io;
 use std::os::unix::net::UnixStream;
+use std::sync::{Arc, LazyLock};
 
 use nix::sys::signal::{SIGCHLD, SigSet, SigmaskHow, Signal as Named};
 use rustix::process::Signal;
+use signal_hook::flag::register_conditional_shutdown;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
@@ -26,6 +29,9 @@ const LEFT_ALONE: [Signal; 13] = [
     Signal::TTIN,
     Signal::TTOU,
 ];
+
+/// True until [`Signals`] handles the signals.
+static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
 
 /// Catches all other signals from the start on, and misses none.
 #[derive(Debug)]
@@ -52,6 +58,7 @@ impl Signals {
         // `signal_hook` drops a signal that comes while it installs the handler, so signals have to wait
         let mut blocked = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let delivery = SignalDelivery::with_pipe(read, write, SignalOnly, taken);
+        ARE_FATAL.store(false, Ordering::SeqCst);
         blocked.remove(SIGCHLD);
         blocked.thread_set_mask()?;
         delivery.map(Self)
@@ -65,6 +72,20 @@ impl Signals {
     /// The signals since the last call, each of them once.
     pub(crate) fn take(&mut self) -> impl Iterator<Item = Signal> {
         self.0.pending().filter_map(Signal::from_named_raw)
+    }
+}
+
+/// Lets Ctrl-C and `docker stop` end the first process of a container, until [`Signals::start`]. The kernel drops each signal that
+/// this process does not catch.
+pub(crate) fn let_signals_end_first_process() {
+    if std::process::id() != 1 {
+        return;
+    }
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let signals = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].map(Signal::as_raw);
+    for signal in signals.into_iter().filter(|it| !ignored_in(&status, *it)) {
+        // this fails only for a signal that no process can catch
+        let _ = register_conditional_shutdown(signal, 128 + signal, Arc::clone(&ARE_FATAL));
     }
 }
 

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::thread;
 
 use quorlock_tests::servers::Fleet;
-use quorlock_tests::turn;
+use quorlock_tests::{make_pipe, turn};
 use rustix::process::{Pid, Signal, getpgid, kill_process};
 
 use super::support::{
-    Marks, Running, assert_empty, lives, preload, pttl, run_on, run_script, state, through,
-    wait_for_death, wait_until,
+    Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_script, state,
+    through, wait_for_death, wait_until,
 };
 
 #[test]
@@ -281,9 +281,9 @@ fn as_the_first_process_it_leaves_no_zombies() {
     command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
-    let first = fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).unwrap();
+    let first = first_process(&running).to_string();
     let orphan = Command::new("nsenter")
-        .args(["--target", first.trim(), "--user", "--pid", "--mount", "--"])
+        .args(["--target", &first, "--user", "--pid", "--mount", "--"])
         .args(["sh", "-c", "(sleep 0.1 &)"])
         .status();
     assert!(orphan.unwrap().success());
@@ -292,6 +292,54 @@ fn as_the_first_process_it_leaves_no_zombies() {
     let stats = fs::read_to_string(marks.path("stats")).unwrap();
     assert!(stats.starts_with("1 ("), "{stats}");
     assert!(!stats.contains(") Z "), "{stats}");
+}
+
+/// The kernel drops a signal to the first process of a container, unless that process catches it.
+#[test]
+fn as_the_first_process_it_ends_by_a_signal() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let pipe = marks.path("password");
+    make_pipe(&pipe);
+    for (subcommand, words, signal, code) in [
+        ("watch", &["key"][..], Signal::INT, 130),
+        ("status", &[], Signal::TERM, 143),
+        ("run", &["key", "true"], Signal::TERM, 143),
+    ] {
+        let mut plain = quorlock_on(subcommand, &fleet.urls(), words);
+        plain.env("QUORLOCK_PASSWORD_FILE", &pipe);
+        let Some(command) = in_namespace(&["--mount-proc", "--kill-child"], &plain) else {
+            return;
+        };
+        let running = Running::start(command);
+        // this returns when `quorlock` has opened the pipe to read it
+        let _writer = fs::OpenOptions::new().write(true).open(&pipe).unwrap();
+        kill_process(first_process(&running), signal).unwrap();
+        assert_eq!(running.finish().code(), code, "{subcommand}");
+    }
+}
+
+/// Once `run` has started the command, it passes signals on.
+#[test]
+fn as_the_first_process_it_passes_signals_on() {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    let script = "trap 'exit 7' TERM; touch ready; while [ -e ready ]; do sleep 0.02; done";
+    let plain = run_on(&[], &["--embedded", "1", "key", "sh", "-c", script]);
+    let Some(mut command) = in_namespace(&["--mount-proc", "--kill-child"], &plain) else {
+        return;
+    };
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    marks.wait_for("ready");
+    kill_process(first_process(&running), Signal::TERM).unwrap();
+    assert_eq!(running.finish().code(), 7);
+}
+
+/// The process that `unshare` has started.
+fn first_process(running: &Running) -> Pid {
+    let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).unwrap();
+    Pid::from_raw(child.trim().parse().unwrap()).unwrap()
 }
 
 /// A daemon may run for so long that one of its processes gets the id of the command.
