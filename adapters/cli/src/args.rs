@@ -26,6 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
 
+const JOINED: &str =
+    "an option has a space in its name: write the option and its value as two words";
 const STRAY_URL: &str = "the URL of a node can't be KEY, CMD or the value of another option: after the subcommand, give \
                          --node once for each URL, or --shard once for each group";
 const STRAY_PEM: &str =
@@ -75,12 +77,7 @@ impl Cli {
         let parsed = without_key.try_get_matches_from(&line);
         let parsed = parsed.or_else(|_| command.clone().try_get_matches_from(&line));
         let parsed = parsed.map_err(|error| name_variables(error, command.clone(), &line));
-        let parsed = parsed.map_err(|error| {
-            let mut quoted = error.context().map(|(_, word)| word.to_string());
-            let stray = quoted.find_map(|word| stray(word.as_bytes()));
-            drop(quoted);
-            stray.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
-        });
+        let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| error.format(&mut command))
@@ -119,15 +116,8 @@ impl Cli {
                 return Err(command.error(ErrorKind::MissingRequiredArgument, error));
             };
             if program.starts_with('-') {
-                // leaves out the value, which may be a password
-                let length = if program.starts_with("--") {
-                    usize::MAX
-                } else {
-                    2
-                };
-                let name = program.chars().take_while(|it| !"= ".contains(*it));
-                let option: String = name.take(length).collect();
-                let error = format!("`{option}` is neither an option of quorlock nor a CMD");
+                let error =
+                    "CMD must not begin with `-`: write the options of quorlock before `--`";
                 return Err(command.error(ErrorKind::UnknownArgument, error));
             }
         }
@@ -139,6 +129,17 @@ impl Cli {
 fn is_off(value: OsString) -> bool {
     let parsed = BoolishValueParser::new().parse(&clap::Command::default(), None, value);
     parsed.is_ok_and(|is_on| !is_on)
+}
+
+/// Replaces an error that quotes a word which may have a secret.
+fn hide_secrets(error: clap::Error, command: &mut clap::Command) -> clap::Error {
+    let words: Vec<_> = error.context().map(|(_, word)| word.to_string()).collect();
+    // clap leaves out the value of an unknown option after `=`, but not after a space
+    let has_value = |word: &String| word.starts_with("--") && word.contains(' ');
+    let is_joined = error.kind() == ErrorKind::UnknownArgument && words.iter().any(has_value);
+    let stray = words.iter().find_map(|word| stray(word.as_bytes()));
+    let instead = stray.or(is_joined.then_some(JOINED));
+    instead.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
 }
 
 /// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
@@ -176,7 +177,6 @@ fn stray(word: &[u8]) -> Option<&'static str> {
 fn without_key(run: clap::Command) -> clap::Command {
     // clap can't remove an argument, so KEY becomes an option that no user writes
     run.mut_arg("key", |key| key.long("positional key"))
-        .mut_arg("command", |command| command.allow_hyphen_values(false))
 }
 
 /// Names the environment variables that have caused an error of `command`. It leaves out one variable after the other, and names
@@ -544,11 +544,7 @@ pub(crate) struct RunArgs {
     pub(crate) key: Option<Bytes>,
 
     /// The command and its arguments.
-    #[arg(
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "CMD"
-    )]
+    #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
     /// The time between SIGTERM and SIGKILL if the lock is lost, or if a signal has killed CMD but not its children. If the lock can't be

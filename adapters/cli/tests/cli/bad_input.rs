@@ -95,6 +95,23 @@ fn options_that_can_not_work() {
 }
 
 #[test]
+fn short_options_after_the_key_work_as_before_it() {
+    let _turn = turn::take();
+    for option in ["-w5", "-E0", "-qw5", "-w=5"] {
+        let ran = outcome(run_on(&[], &["--embedded=1", "key", option, "expr", "-1"]));
+        assert_eq!((ran.code(), &*ran.stdout), (0, "-1\n"), "{}", ran.stderr);
+    }
+    for (options, word) in [
+        (&["-qx"][..], "'-x'"),
+        (&["-wsoon"], "'soon'"),
+        (&["-w5", "--frobnicate"], "'--frobnicate'"),
+        (&["--", "-w5"], "before `--`"),
+    ] {
+        refuses(&[], &[&["key"], options, &["true"]].concat(), 64, &[word]);
+    }
+}
+
+#[test]
 fn nodes_that_can_not_be() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
