@@ -210,7 +210,7 @@ enum Granted {
     Lock(MultiGuard),
 }
 
-/// Waits for the lock until `--wait` is over or a signal arrives.
+/// Waits for the lock until `--wait` is over, a signal arrives, or the keeper dies.
 ///
 /// # Errors
 /// The lock was not acquired. The client may still be releasing votes.
@@ -254,11 +254,7 @@ async fn acquire(
     tokio::select! {
         biased;
         // dropping the future of the request cancels it
-        signal = poll_fn(|cx| supervisor.poll_interrupted(cx)) => {
-            let signal = signal.as_raw();
-            let error = format_args!("signal {signal} ended the wait for the lock {keys}");
-            Err(Failed::new(Exit::by_signal(signal), error))
-        }
+        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
         never = warn_of_own_lock(keys), if args.embedded.is_none() => match never {},
     }

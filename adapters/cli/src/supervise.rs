@@ -13,7 +13,7 @@ use std::process::ExitStatus;
 use std::time::Instant;
 
 use quorlock_groups::{MultiGuard, Part};
-use quorlock_tokio::{Lost, LostCause};
+use quorlock_tokio::{Keys, Lost, LostCause};
 use rustix::fs::{FileType, fstat};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, test_kill_process_group};
@@ -36,9 +36,6 @@ const SPREAD: Duration = Duration::from_millis(5);
 /// If the keeper has not reported the end of the command this long after the time for `SIGKILL`, `quorlock` sends that signal
 /// too. A debugger may hold the keeper, for example.
 const KEEPER_IS_LATE: Duration = Duration::from_millis(20);
-
-const KEEPER_DIED: &str =
-    "the command was killed, because the process that watches it (lock-keeper) was killed";
 
 /// Signals that do not end the wait for the lock.
 const HARMLESS: [Signal; 3] = [Signal::CONT, Signal::URG, Signal::WINCH];
@@ -73,9 +70,9 @@ impl Supervisor {
         })
     }
 
-    /// Returns the next signal that ends the wait for the lock. Each poll looks for signals, even if the event loop has not
-    /// reported them yet. So a signal that comes just before the grant keeps the command from starting.
-    pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>) -> Poll<Signal> {
+    /// Returns an error if a signal or the death of the keeper ends the wait for the lock `keys`. Each poll looks for signals, even
+    /// if the event loop has not reported them yet. So a signal that comes just before the grant keeps the command from starting.
+    pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>, keys: &Keys) -> Poll<Failed> {
         if self.signals_came.poll_read_ready(cx).is_ready() {
             drain(&self.signals_came);
             // the next poll stores the waker
@@ -85,8 +82,13 @@ impl Supervisor {
             if signal == Signal::CHILD {
                 self.keeper.tend_children();
             } else if !HARMLESS.contains(&signal) {
-                return Poll::Ready(signal);
+                let signal = signal.as_raw();
+                let error = format_args!("signal {signal} ended the wait for the lock {keys}");
+                return Poll::Ready(Failed::new(Exit::by_signal(signal), error));
             }
+        }
+        if self.keeper.has_ended() {
+            return Poll::Ready(keeper_died(false));
         }
         Poll::Pending
     }
@@ -144,6 +146,7 @@ impl Supervisor {
         let program = args.command.first().cloned().unwrap_or_default();
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
+        let mut was_started = false;
         loop {
             tokio::select! {
                 biased;
@@ -161,11 +164,14 @@ impl Supervisor {
                         let exit = Exit::of_exec_error(&error);
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
-                    Some(FromKeeper::Ready) => self.keeper.tell(&ToKeeper::Go).await,
+                    Some(FromKeeper::Ready) => {
+                        was_started = true;
+                        self.keeper.tell(&ToKeeper::Go).await;
+                    }
                     Some(FromKeeper::Unkillable(pid)) => report.say(&RunEvent::Unkillable { pid }),
                     None => {
                         self.keeper.kill_what_it_left(report).await;
-                        return Err(Failed::new(Exit::by_signal(Signal::KILL.as_raw()), KEEPER_DIED));
+                        return Err(keeper_died(was_started));
                     }
                 },
                 signals = next_signals(&self.signals_came, &mut self.signals) => {
@@ -195,6 +201,16 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// The error after the death of the keeper. `was_started` is true if `quorlock` has told it to start the command.
+fn keeper_died(was_started: bool) -> Failed {
+    let error = if was_started {
+        "the command was killed, because the process that watches it (lock-keeper) was killed"
+    } else {
+        "the command was not started, because the process that watches it (lock-keeper) has died"
+    };
+    Failed::new(Exit::by_signal(Signal::KILL.as_raw()), error)
 }
 
 /// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores the terminal

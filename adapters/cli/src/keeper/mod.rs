@@ -143,6 +143,11 @@ impl Keeper {
         }
     }
 
+    /// Whether [`tend_children`](Self::tend_children) has seen the end of the keeper.
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.pid.is_none()
+    }
+
     /// Returns a function that kills the processes of the command, in case the keeper does not. It leaves the keeper alive, to
     /// report their end.
     pub(crate) fn killer(&self) -> impl Fn() + use<> {

@@ -135,6 +135,23 @@ fn a_signal_from_before_the_start_does_not_hide_the_next_one() {
     assert_eq!(running.finish().code(), 7);
 }
 
+/// Without a keeper, the command can't start. So `quorlock` must not take the lock, or use up a ticket.
+#[test]
+fn the_death_of_the_keeper_ends_the_wait_for_the_lock() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    Connection::to(&fleet[0]).call(&["SET", "key", "other", "PX", "5000"]);
+    let running = run_script(&fleet, &marks, &[], "true");
+    wait_until("a waiting quorlock", || {
+        (commands(&fleet[0]) > 0).then_some(())
+    });
+    kill_process(keeper(&running), Signal::KILL).unwrap();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 137, "{}", outcome.stderr);
+    assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
+}
+
 /// A library that sends `SIGTERM` to its process as soon as that installs a handler for it.
 const SIGNAL_AT_SIGACTION: &str = r#"
     #define _GNU_SOURCE

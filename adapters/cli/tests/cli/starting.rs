@@ -69,6 +69,17 @@ fn a_signal_to_a_keeper_that_has_just_started_does_not_kill_it() {
 }
 
 #[test]
+fn a_command_whose_keeper_dies_before_the_start_is_not_called_killed() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "raise(SIGKILL); SPAWN;";
+    let words = ["key", "true"];
+    let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    assert_eq!(outcome.code(), 137, "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
+}
+
+#[test]
 fn the_command_has_the_signal_mask_of_quorlock() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
