@@ -247,7 +247,7 @@ impl ReleasedLine {
 
 impl LostLine {
     /// `dead_at` is when the last process of the command was dead, or `None` if the command was not started. `cause` is `None` if
-    /// the client has not reported a loss. `suspended` is true if the command was stopped at its deadline, for example by Ctrl-Z.
+    /// the client has not reported a loss. `suspended` is true if the job was stopped at its deadline, for example by Ctrl-Z.
     pub(crate) fn new(
         keys: Keys,
         cause: Option<LostCause>,

@@ -80,7 +80,7 @@ pub(crate) struct JobEnded {
 pub(crate) enum Ending {
     /// The deadline has come.
     Deadline,
-    /// The deadline has come while the command was stopped, for example by Ctrl-Z. So `quorlock` could not renew the lease.
+    /// The deadline has come while the command and `quorlock` were stopped, for example by Ctrl-Z. So the lease was not renewed.
     Suspended,
     /// `quorlock` or the command was killed, or `--background kill` is set.
     Killed,

@@ -14,7 +14,7 @@ use rustix::process::{
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::starter;
-use super::tree::{CommandState, ProcessTree, descendants, own_group_and_session};
+use super::tree::{CommandState, ProcessTree, descendants, is_stopped, own_group_and_session};
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
@@ -250,6 +250,14 @@ impl Supervision {
         }
     }
 
+    /// Whether both the command and `quorlock` are stopped. Without a terminal, or in a job that no shell could continue, `quorlock`
+    /// does not stop with the command.
+    fn is_suspended(&self) -> bool {
+        let in_terminal = self.tree.terminal_job.is_some();
+        matches!(self.tree.state, CommandState::Stopped)
+            && self.quorlock.and_then(is_stopped).unwrap_or(in_terminal)
+    }
+
     fn command_ended(&mut self, status: WaitStatus) {
         if matches!(self.tree.state, CommandState::Stopped) {
             // `quorlock` is stopped too, and must continue to release the lock
@@ -325,9 +333,10 @@ impl Supervision {
         };
         if now >= next {
             if self.ending.is_none() {
-                self.ending = Some(match self.tree.state {
-                    CommandState::Stopped => Ending::Suspended,
-                    CommandState::Running | CommandState::Ended(_) => Ending::Deadline,
+                self.ending = Some(if self.is_suspended() {
+                    Ending::Suspended
+                } else {
+                    Ending::Deadline
                 });
                 // `quorlock` is stopped too, and must continue to report this
                 self.stop_or_continue_quorlock(Signal::CONT);

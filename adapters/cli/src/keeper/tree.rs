@@ -326,13 +326,24 @@ fn group_of_parent() -> Option<Pid> {
     group
 }
 
-/// The parent, the process group and the session of a process: fields 4 to 6 of /proc/PID/stat (see proc(5)). Field 2 is a name,
-/// which may contain spaces, parentheses, and bytes that are not UTF-8.
-fn numbers(of: Pid) -> Option<[Option<Pid>; 3]> {
+/// Whether a signal has stopped a process. `None` without /proc.
+pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
+    Some(stat(pid)?.starts_with('T'))
+}
+
+/// The fields of /proc/PID/stat from field 3 on, which is the state (see proc(5)). Field 2 is a name, which may contain spaces,
+/// parentheses, and bytes that are not UTF-8.
+fn stat(of: Pid) -> Option<String> {
     let stat = fs::read(format!("/proc/{of}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split(' ').skip(2);
+    let (_, rest) = stat.rsplit_once(") ")?;
+    Some(rest.to_owned())
+}
+
+/// The parent, the process group and the session of a process: fields 4 to 6 of [`stat`].
+fn numbers(of: Pid) -> Option<[Option<Pid>; 3]> {
+    let stat = stat(of)?;
+    let mut fields = stat.split(' ').skip(1);
     Some([(); 3].map(|()| Pid::from_raw(fields.next()?.parse().ok()?)))
 }
 

@@ -395,6 +395,29 @@ fn a_job_that_no_shell_could_continue_is_not_suspended() {
     shell.marks().wait_for("done");
 }
 
+/// Without a terminal, or without a shell, `quorlock` does not stop with the command. It goes on to renew the lock.
+#[test]
+fn an_outage_is_not_blamed_on_a_stopped_command() {
+    let _turn = turn::take();
+    for start in ["setsid -w sh start\n", "exec sh start\n"] {
+        let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+        let script = "echo $$ > part; mv part pid; kill -STOP $$";
+        shell.prepare(&fleet[0], &["--ttl", "1s"], &["sh", "-c", script]);
+        shell.press(start);
+        let command = shell.marks().pid("pid");
+        wait_until("the command to stop", || {
+            (state(command) == 'T').then_some(())
+        });
+        fleet[0].pause();
+        let screen = wait_until("the loss", || {
+            Some(shell.screen()).filter(|it| it.contains("the command was dead"))
+        });
+        assert!(screen.contains("could not be renewed in time"), "{screen}");
+        fleet[0].resume();
+        wait_for_death(shell.marks().pid("quorlock"));
+    }
+}
+
 /// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
 #[test]
 fn the_helpers_have_the_names_that_the_docs_give() {
