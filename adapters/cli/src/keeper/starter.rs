@@ -5,15 +5,11 @@
 //! keeper can end it. The keeper then checks the deadline, and sends the standard input as the order to go on.
 
 use core::convert::Infallible;
-use std::env;
-use std::ffi::{OsStr, OsString};
-use std::fs;
+use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::io::Errno;
@@ -44,21 +40,7 @@ fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
     if number(&error) != Errno::NOEXEC.raw_os_error() {
         return Err(error);
     }
-    // a script without `#!`, which shells run with /bin/sh
+    // A script without `#!`. Unlike glibc, musl does not pass it to /bin/sh. The shell finds it in `PATH`, and runs it.
     let mut shell = Command::new("/bin/sh");
-    Err(shell.arg(find(program)).args(arguments).exec())
-}
-
-/// The path of a program, which is in `PATH` unless its name has a slash.
-fn find(program: &OsStr) -> PathBuf {
-    let path = env::var_os("PATH").filter(|_| !program.as_encoded_bytes().contains(&b'/'));
-    let found = path.and_then(|path| {
-        let mut places = env::split_paths(&path).map(|directory| directory.join(program));
-        places.find(|place| {
-            // as `execvp` does
-            let found = fs::metadata(place);
-            found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
-        })
-    });
-    found.unwrap_or_else(|| program.into())
+    Err(shell.args(["-c", r#"exec "$0" "$@""#]).args(words).exec())
 }
