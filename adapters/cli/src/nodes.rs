@@ -42,32 +42,26 @@ pub(crate) struct GroupKeys {
 }
 
 impl NodeGroup {
-    /// The nodes that vote on a key.
+    /// The nodes that vote on a key. Without a key, there must be only one group.
     ///
     /// # Errors
-    /// There are no nodes, a shard is not valid, or no shard can have the key.
-    pub(crate) fn of_key(args: &NodeArgs, key: &Bytes) -> Result<Self, Failed> {
+    /// There are no nodes, a shard is not valid, or the key selects no shard.
+    pub(crate) fn of_key(args: &NodeArgs, key: Option<&Bytes>) -> Result<Self, Failed> {
         let groups = Self::all(args)?;
         let names = groups.iter().map(|group| group.shard.as_deref());
-        let index = match names.collect::<Option<Vec<_>>>() {
-            None => 0,
-            Some(names) => args.shard_by.place(key, &names).map_err(|error| {
+        let index = match (names.collect::<Option<Vec<_>>>(), key) {
+            (Some(names), Some(key)) => args.shard_by.place(key, &names).map_err(|error| {
                 let key = Keys::from(key.clone());
                 Failed::usage(format_args!("lock {key}: {error}"))
             })?,
+            (Some(names), None) if names.len() > 1 => {
+                let error = "there are several shards: give a KEY to choose one";
+                return Err(Failed::usage(error));
+            }
+            _ => 0,
         };
         let group = groups.into_iter().nth(index);
         group.ok_or_else(|| Failed::usage("there are no shards: give at least one"))
-    }
-
-    /// The nodes, if there is only one group.
-    ///
-    /// # Errors
-    /// There are no nodes, or there are several shards.
-    pub(crate) fn of_all_keys(args: &NodeArgs) -> Result<Self, Failed> {
-        let mut groups = Self::all(args)?;
-        let group = groups.pop().filter(|_| groups.is_empty());
-        group.ok_or_else(|| Failed::usage("there are several shards: give a KEY to choose one"))
     }
 
     /// All groups.
@@ -119,7 +113,7 @@ impl GroupKeys {
     pub(crate) fn of(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
         let mut all: Vec<Self> = Vec::new();
         for key in keys.iter() {
-            let group = NodeGroup::of_key(args, key)?;
+            let group = NodeGroup::of_key(args, Some(key))?;
             match all.iter_mut().find(|it| it.group == group) {
                 Some(it) => it.keys.push(key.clone()),
                 None => all.push(Self {

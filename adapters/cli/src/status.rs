@@ -59,10 +59,7 @@ pub(crate) fn status(
     key: Option<Bytes>,
     unlock: bool,
 ) -> Result<(Vec<StatusLine>, Exit), Failed> {
-    let group = match &key {
-        Some(key) => NodeGroup::of_key(&args.nodes, key)?,
-        None => NodeGroup::of_all_keys(&args.nodes)?,
-    };
+    let group = NodeGroup::of_key(&args.nodes, key.as_ref())?;
     let secrets = Secrets::read(&args.nodes)?;
     block_on(async {
         let began = Instant::now();

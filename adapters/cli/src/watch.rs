@@ -53,7 +53,7 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 }
 
 async fn look(args: &LockArgs) -> Result<(), Failed> {
-    let group = NodeGroup::of_key(&args.ask.nodes, &args.key)?;
+    let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off).await?;
     let mut out = io::stdout();
