@@ -2,7 +2,6 @@
 //!
 //! This needs no lock, so it uses a connection to each node instead of a client.
 
-use core::fmt;
 use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
@@ -14,52 +13,19 @@ use quorlock_core::{
     server::{ARMED_KEY, script},
 };
 use quorlock_tokio::{ConfigError, NodeUrl};
-use serde::Serialize;
 
 use crate::args::ArmArgs;
 use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::report::Millis;
-
-/// The result for one node.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Armed {
-    node: String,
-    #[serde(flatten)]
-    outcome: ArmOutcome,
-}
-
-#[derive(Clone, Debug, Serialize)]
-#[serde(tag = "outcome", rename_all = "snake_case")]
-enum ArmOutcome {
-    /// The restart check lets the node vote. It may still refuse locks, for example because it is full.
-    Armed,
-    /// The node can't be reached, or refuses the client.
-    Failed { error: String },
-    /// The node is armed for another `--max-ttl`.
-    OtherMaxTtl {
-        #[serde(rename = "node_max_ttl_ms")]
-        node: Millis,
-        #[serde(rename = "max_ttl_ms")]
-        ours: Millis,
-    },
-    /// The node does not vote until its quarantine ends.
-    Quarantined {
-        #[serde(rename = "left_ms")]
-        left: Millis,
-        /// The node had its key already, so `--bootstrap` has no effect.
-        #[serde(skip)]
-        is_too_late: bool,
-    },
-}
+use crate::report::{Fields, Line, millis};
 
 /// Asks all nodes. Returns the results and the exit status.
 ///
 /// # Errors
 /// There are no nodes, or a URL or a file is not valid.
-pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
+pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Line>, Exit), Failed> {
     if args.nodes.cluster {
         return Err(Failed::usage(ConfigError::ClusterStrict));
     }
@@ -70,33 +36,33 @@ pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Armed>, Exit), Failed> {
         arming.push(arm_group(group.nodes()?, args, &secrets));
     }
     let all = block_on(async { Ok(join_all(arming).await.concat()) })?;
-    let exit = exit_of(&all);
-    Ok((all, exit))
+    let (lines, exits): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+    let mut worst_first = [Exit::UNAVAILABLE, Exit::NOT_YET].into_iter();
+    let exit = worst_first.find(|it| exits.contains(it));
+    Ok((lines, exit.unwrap_or(Exit::SUCCESS)))
 }
 
 /// Asks the nodes of one group. A server may vote in several groups, but only once in each.
-async fn arm_group(nodes: Vec<NodeUrl>, args: &ArmArgs, secrets: &Secrets) -> Vec<Armed> {
+async fn arm_group(nodes: Vec<NodeUrl>, args: &ArmArgs, secrets: &Secrets) -> Vec<(Line, Exit)> {
     let ask = |node: &NodeUrl| ask(secrets.add_to(node.clone()), args);
     let answers = join_all(nodes.iter().map(ask)).await;
     let mut known = HashMap::new();
     let mut all = Vec::new();
     for (node, answer) in nodes.iter().map(NodeUrl::name).zip(answers) {
-        let failed = |error| ArmOutcome::Failed { error };
-        let outcome = match answer {
-            Ok((run_id, outcome)) => match known.insert(run_id, node) {
-                Some(other) => failed(format!("it {}", Problem::SameServer(other.into()))),
-                None => outcome,
+        let reply = match answer {
+            Ok((run_id, reply)) => match known.insert(run_id, node) {
+                Some(other) => Err(format!("it {}", Problem::SameServer(other.into()))),
+                None => Ok(reply),
             },
-            Err(error) => failed(error.to_string()),
+            Err(error) => Err(error.to_string()),
         };
-        let node = node.to_owned();
-        all.push(Armed { node, outcome });
+        all.push(outcome(node, reply, args));
     }
     all
 }
 
 /// Sends the same script as a client does when it connects. Clients never set `bootstrap`.
-async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
+async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmReply)> {
     let (max_ttl, bootstrap) = (args.nodes.max_ttl, args.bootstrap);
     let mut connection =
         AdminConnection::open(node, args.nodes.accept_eviction, args.wait, args.wait).await?;
@@ -110,7 +76,7 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
             "the restart check needs the command INFO: {error}"
         )));
     };
-    let millis = max_ttl.as_millis().to_string();
+    let longest = max_ttl.as_millis().to_string();
     let at_once: &[u8] = if bootstrap { b"1" } else { b"0" };
     let command: [&[u8]; 7] = [
         b"EVAL",
@@ -118,7 +84,7 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
         b"1",
         ARMED_KEY,
         run_id.as_bytes(),
-        millis.as_bytes(),
+        longest.as_bytes(),
         at_once,
     ];
     let reply = connection.call(&command, |value| TimedAnswer::read(Operation::Arm, value));
@@ -127,59 +93,45 @@ async fn ask(node: NodeUrl, args: &ArmArgs) -> io::Result<(RunId, ArmOutcome)> {
         return Err(io::Error::other(format!("unexpected answer: {answer:?}")));
     };
     let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
-    let outcome = match answer {
-        ArmReply::Armed => ArmOutcome::Armed,
-        ArmReply::OtherMaxTtl(node) => ArmOutcome::OtherMaxTtl {
-            node: Millis(Duration::from_millis(node)),
-            ours: Millis(max_ttl.as_duration()),
-        },
-        ArmReply::Quarantined(left) => ArmOutcome::Quarantined {
-            left: Millis(left),
-            is_too_late: bootstrap,
-        },
-    };
-    Ok((run_id, outcome))
+    Ok((run_id, answer))
 }
 
-fn exit_of(nodes: &[Armed]) -> Exit {
-    let mut exit = Exit::SUCCESS;
-    for node in nodes {
-        match node.outcome {
-            ArmOutcome::Failed { .. } | ArmOutcome::OtherMaxTtl { .. } => return Exit::UNAVAILABLE,
-            ArmOutcome::Quarantined { .. } => exit = Exit::NOT_YET,
-            ArmOutcome::Armed => {}
+/// The line and the exit status for one node. The reply is an error if the node can't be reached, or refuses the client.
+fn outcome(node: &str, reply: Result<ArmReply, String>, args: &ArmArgs) -> (Line, Exit) {
+    let named = |outcome| Fields::of("node", node).with("outcome", outcome);
+    let (text, fields, exit) = match reply {
+        // the node may still refuse locks, for example because it is full
+        Ok(ArmReply::Armed) => {
+            let text = "armed, and not in quarantine".to_owned();
+            (text, named("armed"), Exit::SUCCESS)
         }
-    }
-    exit
-}
-
-impl fmt::Display for Armed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: ", self.node)?;
-        match &self.outcome {
-            ArmOutcome::Failed { error } => write!(f, "not armed: {error}"),
-            ArmOutcome::OtherMaxTtl {
-                node: Millis(node),
-                ours: Millis(ours),
-            } => write!(
-                f,
-                "not armed: it is armed for leases of at most {node:?}, not {ours:?}. If your clients use {node:?}, give \
-                 --max-ttl {node:?}. If they should use {ours:?}, stop those that don't, wait {node:?}, \
+        Ok(ArmReply::OtherMaxTtl(its)) => {
+            let (its, ours) = (Duration::from_millis(its), args.nodes.max_ttl.as_duration());
+            let text = format!(
+                "not armed: it is armed for leases of at most {its:?}, not {ours:?}. If your clients use {its:?}, give \
+                 --max-ttl {its:?}. If they should use {ours:?}, stop those that don't, wait {its:?}, \
                  delete the key {} on this node, and run `quorlock arm` again",
                 String::from_utf8_lossy(ARMED_KEY)
-            ),
-            ArmOutcome::Quarantined {
-                left: Millis(left),
-                is_too_late,
-            } => {
-                let seconds = left.as_secs_f64();
-                write!(f, "in quarantine for {seconds:.1} s more; then it is armed")?;
-                if *is_too_late {
-                    f.write_str(". --bootstrap has no effect, because the node was armed or in quarantine before")?;
-                }
-                Ok(())
-            }
-            ArmOutcome::Armed => f.write_str("armed, and not in quarantine"),
+            );
+            let fields = named("other_max_ttl")
+                .with("node_max_ttl_ms", millis(its))
+                .with("max_ttl_ms", millis(ours));
+            (text, fields, Exit::UNAVAILABLE)
         }
-    }
+        Ok(ArmReply::Quarantined(left)) => {
+            let seconds = left.as_secs_f64();
+            let mut text = format!("in quarantine for {seconds:.1} s more; then it is armed");
+            if args.bootstrap {
+                text += ". --bootstrap has no effect, because the node was armed or in quarantine before";
+            }
+            let fields = named("quarantined").with("left_ms", millis(left));
+            (text, fields, Exit::NOT_YET)
+        }
+        Err(error) => {
+            let text = format!("not armed: {error}");
+            let fields = named("failed").with("error", error);
+            (text, fields, Exit::UNAVAILABLE)
+        }
+    };
+    (Line::new(format!("{node}: {text}"), fields), exit)
 }

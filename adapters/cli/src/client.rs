@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{GroupKeys, Secrets};
-use crate::report::{NodeLine, Report, RunEvent};
+use crate::report::{self, Report};
 
 /// If the end of a quarantine moves by more than this, it is a new quarantine.
 const NEW_QUARANTINE: Duration = Duration::from_secs(1);
@@ -194,7 +194,7 @@ async fn report_nodes(mut watch: NodeWatch, report: Report) {
             let now = LastReport::of(node);
             let is_connecting = node.problem == Some(Problem::Connecting);
             if !is_connecting && now.differs(told) {
-                report.say(&RunEvent::Node(NodeLine::new(node)));
+                report.say(&report::node(node));
                 *told = now;
             }
         }

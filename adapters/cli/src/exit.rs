@@ -9,15 +9,12 @@ use std::process::{ExitCode, ExitStatus};
 
 use rustix::io::Errno;
 use rustix::process::Signal;
-use serde::Serialize;
 use signal_hook::low_level::emulate_default_handler;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exit {
     status: u8,
     /// The signal that has ended the command, or the wait for the lock.
-    #[serde(skip)]
     signal: Option<i32>,
 }
 
@@ -25,7 +22,7 @@ pub(crate) struct Exit {
 const PASSED_ON: [Signal; 3] = [Signal::HUP, Signal::INT, Signal::TERM];
 
 /// An error that ends `quorlock` with an exit status of its own.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Failed {
     pub(crate) exit: Exit,
     pub(crate) error: String,
@@ -49,6 +46,10 @@ impl Exit {
             status,
             signal: None,
         }
+    }
+
+    pub(crate) const fn status(self) -> u8 {
+        self.status
     }
 
     /// The status that a shell returns if a signal has ended its command.

@@ -15,8 +15,8 @@ use crate::client::block_on;
 use crate::connection::AdminConnection;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{KeyLine, Observer, cluster_error, text};
-use crate::report::complain;
+use crate::observer::{Observer, cluster_error, text};
+use crate::report::{Line, complain};
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
 const PAGE: &[u8] = b"500";
@@ -28,7 +28,7 @@ const AT_ONCE: usize = 1_000;
 ///
 /// # Errors
 /// There are no nodes, or the configuration is not valid.
-pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
+pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
     let groups = NodeGroup::all(&args.ask.nodes)?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     block_on(async {
@@ -100,9 +100,9 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<KeyLine>, Exit), Failed> {
             let locks = held.iter().map(|(_, status)| status);
             observer.find_holders(locks, Duration::MAX).await;
             for (key, status) in held {
-                let line = observer.line(key.clone(), &status);
-                if listed.insert((key.clone(), line.holding.state())) {
-                    lines.push(line);
+                let holding = observer.holding(&status);
+                if listed.insert((key.clone(), holding.state.clone())) {
+                    lines.push(holding.line(key));
                 }
             }
         }

@@ -1,6 +1,5 @@
 //! Reads who has a lock, without acquiring it.
 
-use core::fmt;
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -12,7 +11,6 @@ use quorlock_tokio::{
     Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
     Target, Timing,
 };
-use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
@@ -20,7 +18,7 @@ use crate::client::{builder, start};
 use crate::connection::{AdminConnection, within};
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, Secrets};
-use crate::report::{KeyNames, Millis, complain, span};
+use crate::report::{Fields, Line, complain, millis, span};
 
 /// The error of a node that refuses all keys. Another `CLUSTERDOWN` concerns only one slot.
 pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
@@ -42,71 +40,57 @@ pub(crate) struct Observer {
     names: HashMap<String, Option<String>>,
 }
 
-/// The state of a lock on a quorum of the nodes.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct KeyLine {
-    #[serde(flatten)]
-    key: KeyNames,
-    #[serde(flatten)]
-    pub(crate) holding: Holding,
-}
-
-/// The state of a lock on one node, or on a quorum. In JSON, `state` is the name of the variant.
-#[derive(Clone, Debug, Serialize)]
-#[serde(tag = "state", rename_all = "snake_case")]
-pub(crate) enum Holding {
-    Blocked {
-        #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
-        left: Option<Millis>,
-    },
-    /// The mark of a job that is done.
-    Done {
-        #[serde(rename = "left_ms")]
-        left: Millis,
-    },
-    Free,
-    Held {
-        owner: String,
-        /// The name and address of the holder, from the client list of a server.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        client: Option<String>,
-        /// When the lock is free, if its lease is not renewed; `None` if its key does not expire.
-        #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
-        left: Option<Millis>,
-    },
-    Unknown {
-        /// The error of one node; `None` for a quorum.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<String>,
-    },
+/// Describes the state of a lock on one node, or on a quorum.
+pub(crate) struct Holding {
+    /// The state without the remaining time, such as "free".
+    pub(crate) state: String,
+    /// The remaining time, such as ", 3.0s left".
+    pub(crate) rest: String,
+    pub(crate) fields: Fields,
 }
 
 impl Holding {
-    /// The state without the remaining time, such as "free".
-    pub(crate) fn state(&self) -> String {
-        match self {
-            Self::Blocked { .. } => "blocked by keys on some nodes, without a holder".to_owned(),
-            Self::Done { .. } => "done".to_owned(),
-            Self::Free => "free".to_owned(),
-            Self::Held { owner, client, .. } => {
-                format!("held by {}", client.as_deref().unwrap_or(short(owner)))
+    /// `client` is the name and address of the holder, from the client list of a server.
+    pub(crate) fn new(holder: &Holder, client: Option<&str>) -> Self {
+        let named = |state| Fields::of("state", state);
+        let (state, fields, left) = match holder {
+            Holder::Blocked(left) => {
+                let state = "blocked by keys on some nodes, without a holder";
+                (state.to_owned(), named("blocked"), *left)
             }
-            Self::Unknown { error: Some(error) } => error.clone(),
-            Self::Unknown { error: None } => "unknown, too few nodes could be read".to_owned(),
+            Holder::Done(left) => ("done".to_owned(), named("done"), Some(*left)),
+            Holder::Free => ("free".to_owned(), named("free"), None),
+            Holder::Held { owner, left } => {
+                let owner = text(owner);
+                let state = format!("held by {}", client.unwrap_or(short(&owner)));
+                let fields = named("held").with("owner", owner).with("client", client);
+                (state, fields, *left)
+            }
+            Holder::Unknown => {
+                let state = "unknown, too few nodes could be read";
+                (state.to_owned(), named("unknown"), None)
+            }
+        };
+        let rest = match (holder, left.map(span)) {
+            (Holder::Blocked(_), Some(left)) => format!(", free in {left}"),
+            (Holder::Done(_), Some(left)) => format!(", again in {left}"),
+            (Holder::Held { .. }, Some(left)) => format!(", {left} left"),
+            (Holder::Blocked(_) | Holder::Held { .. }, None) => ", without a TTL".to_owned(),
+            _ => String::new(),
+        };
+        let fields = fields.with("left_ms", left.map(millis));
+        Self {
+            state,
+            rest,
+            fields,
         }
     }
 
-    /// The remaining time, such as ", 3.0s left".
-    pub(crate) fn rest(&self) -> String {
-        match self {
-            Self::Done { left } => format!(", again in {}", span(left.0)),
-            Self::Blocked { left: Some(left) } => format!(", free in {}", span(left.0)),
-            Self::Blocked { left } | Self::Held { left, .. } => match left {
-                Some(left) => format!(", {} left", span(left.0)),
-                None => ", without a TTL".to_owned(),
-            },
-            Self::Free | Self::Unknown { .. } => String::new(),
-        }
+    /// The line for the lock `key`.
+    pub(crate) fn line(self, key: &Bytes) -> Line {
+        let key = Keys::from(key.clone());
+        let text = format!("{key}: {}{}", self.state, self.rest);
+        Line::new(text, Fields::default().with_keys(&key).and(self.fields))
     }
 }
 
@@ -177,24 +161,9 @@ impl Observer {
     }
 
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
-    pub(crate) fn line(&self, key: Bytes, status: &LockStatus) -> KeyLine {
-        let holding = match &status.holder {
-            Holder::Blocked(left) => Holding::Blocked {
-                left: left.map(Millis),
-            },
-            Holder::Done(left) => Holding::Done {
-                left: Millis(*left),
-            },
-            Holder::Free => Holding::Free,
-            Holder::Held { owner, left } => Holding::Held {
-                owner: text(owner),
-                client: client_id(status).and_then(|id| self.names.get(&id)?.clone()),
-                left: left.map(Millis),
-            },
-            Holder::Unknown => Holding::Unknown { error: None },
-        };
-        let key = KeyNames(Keys::from(key));
-        KeyLine { key, holding }
+    pub(crate) fn holding(&self, status: &LockStatus) -> Holding {
+        let client = client_id(status).and_then(|id| self.names.get(&id)?.as_deref());
+        Holding::new(&status.holder, client)
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the
@@ -352,17 +321,5 @@ fn short(owner: &str) -> &str {
     match Owner::from_text(owner.as_bytes()) {
         Some(_) => owner.get(..ID).unwrap_or(owner),
         None => owner,
-    }
-}
-
-impl fmt::Display for KeyLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.key, self.holding)
-    }
-}
-
-impl fmt::Display for Holding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.state(), self.rest())
     }
 }

@@ -13,112 +13,24 @@ use quorlock_tokio::{
     Client, FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release,
     Verdict, Warning,
 };
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::console::Console;
 use crate::exit::{Exit, Failed};
 
-/// A line of `quorlock run`. In JSON, `event` is the name of the variant.
-#[derive(Clone, Debug, Serialize)]
-#[serde(tag = "event", rename_all = "snake_case")]
-pub(crate) enum RunEvent {
-    Acquired(AcquiredLine),
-    DoneElsewhere(DoneLine),
-    Failed(Failed),
-    LeftRunning(LeftRunning),
-    Lost(LostLine),
-    Node(NodeLine),
-    Released(ReleasedLine),
-    /// A process of the command can't be killed, because it belongs to another user.
-    Unkillable {
-        pid: i32,
-    },
+/// A line of output: a text for people, and the same facts for programs.
+#[derive(Clone, Debug)]
+pub(crate) struct Line {
+    pub(crate) text: String,
+    pub(crate) fields: Fields,
+    /// The line reports a problem or a reason for waiting, so `--quiet` does not drop it.
+    is_urgent: bool,
 }
 
-/// A part of the lock was acquired. A lock without shards has one part.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct AcquiredLine {
-    #[serde(flatten)]
-    keys: KeyNames,
-    owner: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<u64>,
-    #[serde(rename = "waited_ms")]
-    waited: Millis,
-    rounds: u32,
-    /// The nodes that had granted when the quorum was complete.
-    granted: Vec<String>,
-    votes_needed: usize,
-    /// The number of nodes that vote.
-    nodes: usize,
-    valid_until_ms: u64,
-    #[serde(rename = "valid_for_ms")]
-    valid_for: Millis,
-    /// The nodes run inside this process, so other processes do not see the lock.
-    embedded: bool,
-}
-
-/// The job is done, usually by another host.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct DoneLine {
-    #[serde(flatten)]
-    pub(crate) keys: KeyNames,
-    /// After this time, the job may run again.
-    #[serde(rename = "again_in_ms")]
-    pub(crate) again_in: Millis,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct ReleasedLine {
-    #[serde(flatten)]
-    keys: KeyNames,
-    #[serde(flatten)]
-    verdict: ReleaseVerdict,
-    nodes: Vec<NodeVerdictLine>,
-    /// The number of renewals while the command ran.
-    extensions: u64,
-    #[serde(rename = "held_ms")]
-    held: Millis,
-}
-
-/// The conclusion from the answers to a release.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(tag = "verdict", rename_all = "snake_case")]
-enum ReleaseVerdict {
-    /// The lock was lost before it was released.
-    ExpiredEarlier,
-    /// A quorum of nodes may have our key until this time.
-    Unverified { unverified_until_ms: u64 },
-    /// No quorum of nodes has our key any more.
-    Verified,
-}
-
-/// The answer of one node to a release.
-#[derive(Clone, Debug, Serialize)]
-struct NodeVerdictLine {
-    node: String,
-    /// The text of [`NodeVerdict`]; or `confirmed` if the answer came after that of a quorum, and the key is gone.
-    verdict: String,
-    /// The error reply of the server to the release.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
-
-/// The lock was lost, or the command was ended just before that.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct LostLine {
-    #[serde(flatten)]
-    keys: KeyNames,
-    cause: &'static str,
-    /// The time from the end of the command to the end of validity. Negative if the command ended too late. `None` if it
-    /// was not started.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ended_before_ms: Option<f64>,
-    /// The nodes did not have our key any more. So it was not enough to end the command before the end of validity.
-    #[serde(skip)]
-    was_taken: bool,
-}
+/// A JSON object. It keeps the order of its fields, while an object of `serde_json` would sort them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Fields(Vec<String>);
 
 /// The command has ended, but some processes that it started are still running.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -130,173 +42,305 @@ pub(crate) struct LeftRunning {
     pub(crate) lock_is_kept: bool,
 }
 
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct NodeLine {
-    #[serde(rename = "node")]
-    name: String,
-    pub(crate) state: Readiness,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-    /// How long the quarantine of the node still lasts.
-    #[serde(rename = "left_ms", skip_serializing_if = "Option::is_none")]
-    left: Option<Millis>,
-    /// A setting of the server that makes locks less safe.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
-}
-
-/// Whether a node votes for new locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Readiness {
-    /// The node answers, but does not vote until its quarantine ends.
-    Quarantined,
-    Ready,
-    /// The node can't be reached, or refuses the client.
-    Unusable,
-}
-
-/// The keys of a lock. The JSON field is `key`, or `keys` if there are several.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyNames(pub(crate) Keys);
-
-/// A duration, in JSON a number of milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Millis(pub(crate) Duration);
-
-impl AcquiredLine {
-    /// `until` is the end of validity of the whole lock.
-    pub(crate) fn new(
-        client: &Client,
-        part: &Guard,
-        whole: &MultiGuard,
-        until: u64,
-        embedded: bool,
-    ) -> Self {
-        let grant = part.grant();
-        // in a cluster, only one of the nodes votes on a key
-        let voters = client.voters(part.key());
+impl Line {
+    pub(crate) const fn new(text: String, fields: Fields) -> Self {
         Self {
-            keys: KeyNames(part.keys().clone()),
-            owner: part.owner().to_string(),
-            token: part.token().map(FencingToken::get),
-            waited: Millis(whole.waited()),
-            rounds: grant.rounds,
-            granted: grant.nodes.iter().map(str::to_owned).collect(),
-            votes_needed: client.votes_needed(),
-            nodes: voters.map_or(1, |voters| voters.iter().count()),
-            valid_until_ms: until,
-            valid_for: Millis(whole.remaining()),
-            embedded,
+            text,
+            fields,
+            is_urgent: false,
         }
+    }
+
+    fn urgent_if(self, is_urgent: bool) -> Self {
+        Self { is_urgent, ..self }
     }
 }
 
-impl ReleasedLine {
-    /// Describes the release of a part. `held` is how long it was held. `unconfirmed` are the nodes that have not answered
-    /// yet, or have refused. `is_mark` says that the release should leave the mark of a job.
-    pub(crate) fn new(
-        part: &Part<Release>,
-        is_mark: bool,
-        unconfirmed: &[String],
-        held: Duration,
-        extensions: u64,
-    ) -> Self {
-        let release = &part.told;
-        // If an unconfirmed node was not asked, a cluster has redirected the release to it. Then no node counts as confirmed.
-        let was_asked = |name: &String| {
-            let mut nodes = release.nodes();
-            nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)
-        };
-        let may_be_open = matches!(release.verdict, Verdict::Unverified { .. })
-            && !unconfirmed.iter().all(was_asked);
-        let node = |(node, verdict): (&str, NodeVerdict)| {
-            let has_confirmed = !may_be_open && !unconfirmed.iter().any(|name| name == node);
-            let mut errors = release.errors.iter();
-            let error = errors.find(|(name, _)| !has_confirmed && name == node);
-            NodeVerdictLine {
-                node: node.to_owned(),
-                verdict: match (verdict, has_confirmed) {
-                    (NodeVerdict::Unknown, true) => "confirmed".to_owned(),
-                    // the node has refused the mark, and has then only deleted the key
-                    (NodeVerdict::Missing | NodeVerdict::Released, false) if is_mark => {
-                        NodeVerdict::Unknown.to_string()
-                    }
-                    _ => verdict.to_string(),
-                },
-                error: error.map(|(_, error)| error.to_string()),
+impl Fields {
+    /// An object with its first field.
+    pub(crate) fn of(name: &str, value: impl Into<Value>) -> Self {
+        Self::default().with(name, value)
+    }
+
+    /// Adds a field, unless its value is `None`.
+    pub(crate) fn with(self, name: &str, value: impl Into<Value>) -> Self {
+        let value = value.into();
+        if value.is_null() {
+            self
+        } else {
+            self.with_json(name, value)
+        }
+    }
+
+    /// Adds a field whose value is JSON already, such as another object.
+    pub(crate) fn with_json(mut self, name: &str, json: impl Display) -> Self {
+        self.0.push(format!("\"{name}\":{json}"));
+        self
+    }
+
+    /// Adds `key`, or `keys` if there are several.
+    pub(crate) fn with_keys(self, keys: &Keys) -> Self {
+        if keys.are_several() {
+            let names = keys.iter().map(|key| String::from_utf8_lossy(key));
+            self.with("keys", names.collect::<Value>())
+        } else {
+            self.with("key", String::from_utf8_lossy(keys.first()))
+        }
+    }
+
+    /// Adds all fields of another object.
+    pub(crate) fn and(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+}
+
+impl Display for Fields {
+    /// `serde_json` does not escape control characters above U+007F, but terminals obey them.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for character in format!("{{{}}}", self.0.join(",")).chars() {
+            if character.is_control() {
+                write!(f, "\\u{:04x}", u32::from(character))?;
+            } else {
+                write!(f, "{character}")?;
             }
-        };
-        Self {
-            keys: KeyNames(part.keys.clone()),
-            verdict: match release.verdict {
-                Verdict::ExpiredEarlier => ReleaseVerdict::ExpiredEarlier,
-                Verdict::Unverified { until } => ReleaseVerdict::Unverified {
-                    unverified_until_ms: unix_millis(
-                        until.saturating_duration_since(Instant::now()),
-                    ),
-                },
-                Verdict::Verified => ReleaseVerdict::Verified,
-            },
-            nodes: release.nodes().map(node).collect(),
-            extensions,
-            held: Millis(held),
         }
+        Ok(())
     }
 }
 
-impl LostLine {
-    /// `dead_at` is when the last process of the command was dead, or `None` if the command was not started. `cause` is `None` if
-    /// the client has not reported a loss. `suspended` is true if the job was stopped at its deadline, for example by Ctrl-Z.
-    pub(crate) fn new(
-        keys: Keys,
-        cause: Option<LostCause>,
-        suspended: bool,
-        dead_at: Option<Instant>,
-        valid_until: Instant,
-    ) -> Self {
-        let ended_before_ms = dead_at.map(|dead_at| {
-            let before = valid_until.saturating_duration_since(dead_at);
-            let after = dead_at.saturating_duration_since(valid_until);
-            (before.as_secs_f64() - after.as_secs_f64()) * 1e3
-        });
-        Self {
-            keys: KeyNames(keys),
-            cause: match cause {
-                None | Some(LostCause::Expired) if suspended => {
-                    "the job was suspended for too long to renew it"
-                }
-                None | Some(LostCause::Expired) => "it could not be renewed in time",
-                Some(LostCause::ClockWentBack) => "this machine's clock went back",
-                Some(LostCause::KeyMissing) => "its key was deleted, or the servers lost it",
-                Some(LostCause::Overtaken) => "another owner has it",
-                Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released) => {
-                    "it was not renewed any more"
-                }
-            },
-            ended_before_ms,
-            was_taken: matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken)),
-        }
+/// A part of the lock was acquired. A lock without shards has one part. `until` is the end of validity of the whole lock.
+/// `embedded` says that the nodes run inside this process.
+pub(crate) fn acquired(
+    client: &Client,
+    part: &Guard,
+    whole: &MultiGuard,
+    until: u64,
+    embedded: bool,
+) -> Line {
+    let (keys, waited, grant) = (part.keys(), whole.waited(), part.grant());
+    let token = part.token().map(FencingToken::get);
+    // the nodes that had granted when the quorum was complete
+    let granted: Vec<&str> = grant.nodes.iter().collect();
+    // in a cluster, only one of the nodes votes on a key
+    let nodes = client.voters(part.key()).map_or(1, |it| it.iter().count());
+    let mut text = format!(
+        "acquired {keys} in {waited:.1?}, {} of {nodes} votes in round {} ({}), valid until {}",
+        granted.len(),
+        grant.rounds,
+        granted.join(", "),
+        utc(until),
+    );
+    text.extend(token.map(|token| format!(", token {token}")));
+    if embedded {
+        text += "; the nodes are inside this process, and other processes do not see the lock";
     }
+    let fields = Fields::of("event", "acquired")
+        .with_keys(keys)
+        .with("owner", part.owner().to_string())
+        .with("token", token)
+        .with("waited_ms", millis(waited))
+        .with("rounds", grant.rounds)
+        .with("granted", granted)
+        .with("votes_needed", client.votes_needed())
+        .with("nodes", nodes)
+        .with("valid_until_ms", until)
+        .with("valid_for_ms", millis(whole.remaining()))
+        .with("embedded", embedded);
+    Line::new(text, fields)
 }
 
-impl NodeLine {
-    pub(crate) fn new(status: &NodeStatus) -> Self {
-        let (state, left) = match &status.problem {
-            None => (Readiness::Ready, None),
-            Some(Problem::Quarantined(quarantine)) => {
-                (Readiness::Quarantined, Some(Millis(quarantine.left)))
+/// The job is done, usually by another host. It may run again after `again_in`.
+pub(crate) fn done_elsewhere(keys: &Keys, again_in: Duration) -> Line {
+    let left = span(again_in);
+    let text = format!("{keys} is already done, by this host or another one; again in {left}");
+    let fields = Fields::of("event", "done_elsewhere").with_keys(keys);
+    Line::new(text, fields.with("again_in_ms", millis(again_in)))
+}
+
+/// A part of the lock was released. `held` is how long it was held, and `extensions` how often it was renewed. `unconfirmed` are
+/// the nodes that have not answered yet, or have refused. `is_mark` says that the release should leave the mark of a job.
+pub(crate) fn released(
+    part: &Part<Release>,
+    is_mark: bool,
+    unconfirmed: &[String],
+    held: Duration,
+    extensions: u64,
+) -> Line {
+    let (verdict, words, until) = match part.told.verdict {
+        Verdict::ExpiredEarlier => {
+            let words =
+                "too late: it was lost before that, and another client may have held it since";
+            ("expired_earlier", words.to_owned(), None)
+        }
+        Verdict::Unverified { until } => {
+            let until = unix_millis(until.saturating_duration_since(Instant::now()));
+            let why = "too few nodes have confirmed it, and the lock may look held until then";
+            let words = format!("unverified until {}: {why}", utc(until));
+            ("unverified", words, Some(until))
+        }
+        Verdict::Verified => ("verified", "verified".to_owned(), None),
+    };
+    let nodes = answers_to(&part.told, is_mark, unconfirmed).into_iter();
+    let (texts, objects): (Vec<_>, Vec<_>) =
+        nodes.map(|it| (it.text, it.fields.to_string())).unzip();
+    let (keys, texts) = (&part.keys, texts.join(", "));
+    let text = format!("released {keys} after {held:.1?}, {words} ({texts})");
+    let fields = Fields::of("event", "released")
+        .with_keys(keys)
+        .with("verdict", verdict)
+        .with("unverified_until_ms", until)
+        .with_json("nodes", format_args!("[{}]", objects.join(",")))
+        .with("extensions", extensions)
+        .with("held_ms", millis(held));
+    Line::new(text, fields)
+}
+
+/// The answer of each node to a release, with the error reply of its server. See [`released`] for the arguments.
+fn answers_to(release: &Release, is_mark: bool, unconfirmed: &[String]) -> Vec<Line> {
+    // If an unconfirmed node was not asked, a cluster has redirected the release to it. Then no node counts as confirmed.
+    let was_asked = |name: &String| {
+        let mut nodes = release.nodes();
+        nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)
+    };
+    let may_be_open =
+        matches!(release.verdict, Verdict::Unverified { .. }) && !unconfirmed.iter().all(was_asked);
+    let node = |(node, verdict): (&str, NodeVerdict)| {
+        let has_confirmed = !may_be_open && !unconfirmed.iter().any(|name| name == node);
+        let mut errors = release.errors.iter();
+        let error = errors.find(|(name, _)| !has_confirmed && name == node);
+        let error = error.map(|(_, error)| error.to_string());
+        let verdict = match (verdict, has_confirmed) {
+            // the answer came after that of a quorum, and the key is gone
+            (NodeVerdict::Unknown, true) => "confirmed".to_owned(),
+            // the node has refused the mark, and has then only deleted the key
+            (NodeVerdict::Missing | NodeVerdict::Released, false) if is_mark => {
+                NodeVerdict::Unknown.to_string()
             }
-            Some(_) => (Readiness::Unusable, None),
+            _ => verdict.to_string(),
         };
-        Self {
-            name: status.name.clone(),
-            state,
-            problem: status.problem.as_ref().map(Problem::to_string),
-            left,
-            warning: status.warning.as_ref().map(Warning::to_string),
+        let mut text = format!("{node} {verdict}");
+        text.extend(error.as_ref().map(|error| format!(": {error}")));
+        let fields = Fields::of("node", node).with("verdict", verdict);
+        Line::new(text, fields.with("error", error))
+    };
+    release.nodes().map(node).collect()
+}
+
+/// The lock was lost, or the command was ended just before that.
+///
+/// `dead_at` is when the last process of the command was dead, or `None` if the command was not started. `cause` is `None` if
+/// the client has not reported a loss. `suspended` is true if the job was stopped at its deadline, for example by Ctrl-Z.
+pub(crate) fn lost(
+    keys: &Keys,
+    cause: Option<LostCause>,
+    suspended: bool,
+    dead_at: Option<Instant>,
+    valid_until: Instant,
+) -> Line {
+    // negative if the command ended too late
+    let ended_before_ms = dead_at.map(|dead_at| {
+        let before = valid_until.saturating_duration_since(dead_at);
+        let after = dead_at.saturating_duration_since(valid_until);
+        (before.as_secs_f64() - after.as_secs_f64()) * 1e3
+    });
+    // if the nodes did not have our key any more, it was not enough to end the command before the end of validity
+    let was_taken = matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken));
+    let cause = match cause {
+        None | Some(LostCause::Expired) if suspended => {
+            "the job was suspended for too long to renew it"
         }
+        None | Some(LostCause::Expired) => "it could not be renewed in time",
+        Some(LostCause::ClockWentBack) => "this machine's clock went back",
+        Some(LostCause::KeyMissing) => "its key was deleted, or the servers lost it",
+        Some(LostCause::Overtaken) => "another owner has it",
+        Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released) => {
+            "it was not renewed any more"
+        }
+    };
+    let command = match ended_before_ms {
+        None => "the command was not started".to_owned(),
+        Some(_) if was_taken => {
+            "another client may have held the lock while the command ran".to_owned()
+        }
+        Some(ms @ 0.0..) => format!("the command was dead {ms:.0} ms before the end of validity"),
+        Some(ms) => format!(
+            "the command was dead {:.0} ms AFTER the end of validity",
+            -ms
+        ),
+    };
+    let fields = Fields::of("event", "lost")
+        .with_keys(keys)
+        .with("cause", cause)
+        .with("ended_before_ms", ended_before_ms);
+    Line::new(format!("lost {keys}: {cause}; {command}"), fields).urgent_if(true)
+}
+
+/// Whether a node votes for new locks, and why not.
+pub(crate) fn node(status: &NodeStatus) -> Line {
+    let (state, left) = match &status.problem {
+        None => ("ready", None),
+        Some(Problem::Quarantined(quarantine)) => ("quarantined", Some(quarantine.left)),
+        Some(_) => ("unusable", None),
+    };
+    let problem = status.problem.as_ref().map(Problem::to_string);
+    let warning = status.warning.as_ref().map(Warning::to_string);
+    let (name, words) = (status.name.as_str(), problem.as_deref().unwrap_or("ready"));
+    let mut text = format!("node {name}: {words}");
+    if left.is_some() {
+        text += " (it may have forgotten a lock; for a test server, use --restart-check off)";
     }
+    text.extend(warning.as_ref().map(|warning| format!("; {warning}")));
+    let fields = Fields::of("event", "node")
+        .with("node", name)
+        .with("state", state)
+        .with("problem", problem)
+        .with("left_ms", left.map(millis))
+        .with("warning", warning);
+    Line::new(text, fields).urgent_if(left.is_some())
+}
+
+pub(crate) fn left_running(left: LeftRunning) -> Line {
+    let (processes, first_pid) = (left.processes, left.first_pid);
+    let (noun, verb) = if processes == 1 {
+        ("process", "is")
+    } else {
+        ("processes", "are")
+    };
+    let lock = if left.lock_is_kept {
+        "kept until all processes end; see --background"
+    } else {
+        "released now"
+    };
+    let text = format!(
+        "the command has ended, but {processes} {noun} that it started {verb} still running \
+         (process {first_pid}): the lock is {lock}"
+    );
+    let fields = Fields::of("event", "left_running")
+        .with("processes", processes)
+        .with("first_pid", first_pid)
+        .with("lock_is_kept", left.lock_is_kept);
+    Line::new(text, fields).urgent_if(left.lock_is_kept)
+}
+
+/// A process of the command can't be killed, because it belongs to another user.
+pub(crate) fn unkillable(pid: i32) -> Line {
+    let text = format!(
+        "process {pid} belongs to another user and can't be killed: it goes on without the lock"
+    );
+    Line::new(text, Fields::of("event", "unkillable").with("pid", pid)).urgent_if(true)
+}
+
+pub(crate) fn failed(failed: &Failed) -> Line {
+    let fields = Fields::of("event", "failed")
+        .with("exit", failed.exit.status())
+        .with("error", failed.error.as_str());
+    Line::new(failed.error.clone(), fields).urgent_if(true)
+}
+
+/// A duration as JSON has it: in milliseconds, with a fraction.
+pub(crate) fn millis(span: Duration) -> f64 {
+    span.as_secs_f64() * 1e3
 }
 
 /// The Unix time in milliseconds, `span` from now.
@@ -304,26 +348,6 @@ pub(crate) fn unix_millis(span: Duration) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let then = now.unwrap_or(Duration::ZERO).saturating_add(span);
     u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl Serialize for KeyNames {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let name = |key: &bytes::Bytes| String::from_utf8_lossy(key).into_owned();
-        let mut map = serializer.serialize_map(Some(1))?;
-        if self.0.are_several() {
-            let names: Vec<String> = self.0.iter().map(name).collect();
-            map.serialize_entry("keys", &names)?;
-        } else {
-            map.serialize_entry("key", &name(self.0.first()))?;
-        }
-        map.end()
-    }
-}
-
-impl Serialize for Millis {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_f64(self.0.as_secs_f64() * 1e3)
-    }
 }
 
 /// Prints the lines of a `quorlock run`.
@@ -343,27 +367,16 @@ impl Report {
         }
     }
 
-    /// Queues a line. With `--quiet`, it drops lines that report neither a problem nor a reason for waiting.
-    pub(crate) fn say(&self, line: &RunEvent) {
-        let is_said = match line {
-            RunEvent::Failed(_) | RunEvent::Lost(_) | RunEvent::Unkillable { .. } => true,
-            RunEvent::LeftRunning(left) => !self.quiet || left.lock_is_kept,
-            RunEvent::Node(node) => !self.quiet || node.state == Readiness::Quarantined,
-            RunEvent::Acquired(_) | RunEvent::DoneElsewhere(_) | RunEvent::Released(_) => {
-                !self.quiet
-            }
-        };
-        if !is_said {
+    /// Queues a line. With `--quiet`, it drops lines that are not urgent.
+    pub(crate) fn say(&self, line: &Line) {
+        if self.quiet && !line.is_urgent {
             return;
         }
-        if self.json {
-            match json(line) {
-                Ok(object) => self.console.line(object),
-                Err(error) => tracing::error!(%error, "a line can't be written as JSON"),
-            }
+        self.console.line(if self.json {
+            line.fields.to_string()
         } else {
-            self.console.line(printable(&format!("quorlock: {line}")));
-        }
+            printable(&format!("quorlock: {}", line.text))
+        });
     }
 
     /// Blocks the thread until all lines are written, but not longer than `patience`.
@@ -373,17 +386,14 @@ impl Report {
 }
 
 /// Prints the lines of a command to stdout, or its error to stderr.
-pub(crate) fn answer<L: Display + Serialize>(
-    answer: Result<(Vec<L>, Exit), Failed>,
-    as_json: bool,
-) -> Exit {
-    let write = |lines: &[L]| -> io::Result<()> {
+pub(crate) fn answer(answer: Result<(Vec<Line>, Exit), Failed>, as_json: bool) -> Exit {
+    let write = |lines: &[Line]| -> io::Result<()> {
         let mut out = io::stdout().lock();
         for line in lines {
             let text = if as_json {
-                json(line)?
+                line.fields.to_string()
             } else {
-                printable(&line.to_string())
+                printable(&line.text)
             };
             writeln!(out, "{text}")?;
         }
@@ -434,165 +444,6 @@ pub(crate) fn printable(line: &str) -> String {
     shown
 }
 
-/// Formats a line as JSON. `serde_json` does not escape control characters above U+007F, but terminals obey them.
-pub(crate) fn json(line: &impl Serialize) -> serde_json::Result<String> {
-    let mut shown = String::new();
-    for character in serde_json::to_string(line)?.chars() {
-        if character.is_control() {
-            shown.extend(["\\u", &format!("{:04x}", u32::from(character))]);
-        } else {
-            shown.push(character);
-        }
-    }
-    Ok(shown)
-}
-
-impl Display for KeyNames {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl Display for RunEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Acquired(acquired) => acquired.fmt(f),
-            Self::DoneElsewhere(DoneLine { keys, again_in }) => {
-                let left = span(again_in.0);
-                write!(
-                    f,
-                    "{keys} is already done, by this host or another one; again in {left}"
-                )
-            }
-            Self::Failed(failed) => f.write_str(&failed.error),
-            Self::LeftRunning(left) => left.fmt(f),
-            Self::Lost(lost) => lost.fmt(f),
-            Self::Node(node) => node.fmt(f),
-            Self::Released(released) => released.fmt(f),
-            Self::Unkillable { pid } => write!(
-                f,
-                "process {pid} belongs to another user and can't be killed: it goes on without the lock"
-            ),
-        }
-    }
-}
-
-impl Display for AcquiredLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "acquired {} in {:.1?}, {} of {} votes in round {} ({}), valid until {}",
-            self.keys,
-            self.waited.0,
-            self.granted.len(),
-            self.nodes,
-            self.rounds,
-            self.granted.join(", "),
-            utc(self.valid_until_ms),
-        )?;
-        if let Some(token) = self.token {
-            write!(f, ", token {token}")?;
-        }
-        if self.embedded {
-            f.write_str(
-                "; the nodes are inside this process, and other processes do not see the lock",
-            )?;
-        }
-        Ok(())
-    }
-}
-
-impl Display for ReleasedLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "released {} after {:.1?}, ", self.keys, self.held.0)?;
-        match self.verdict {
-            ReleaseVerdict::ExpiredEarlier => f.write_str(
-                "too late: it was lost before that, and another client may have held it since",
-            )?,
-            ReleaseVerdict::Unverified {
-                unverified_until_ms,
-            } => write!(
-                f,
-                "unverified until {}: too few nodes have confirmed it, and the lock may look \
-                 held until then",
-                utc(unverified_until_ms)
-            )?,
-            ReleaseVerdict::Verified => f.write_str("verified")?,
-        }
-        for (index, line) in self.nodes.iter().enumerate() {
-            let separator = if index == 0 { " (" } else { ", " };
-            write!(f, "{separator}{} {}", line.node, line.verdict)?;
-            if let Some(error) = &line.error {
-                write!(f, ": {error}")?;
-            }
-        }
-        f.write_str(")")
-    }
-}
-
-impl Display for NodeLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {}: ", self.name)?;
-        f.write_str(self.problem.as_deref().unwrap_or("ready"))?;
-        if self.state == Readiness::Quarantined {
-            f.write_str(
-                " (it may have forgotten a lock; for a test server, use --restart-check off)",
-            )?;
-        }
-        if let Some(warning) = &self.warning {
-            write!(f, "; {warning}")?;
-        }
-        Ok(())
-    }
-}
-
-impl Display for LostLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "lost {}: {}; ", self.keys, self.cause)?;
-        let Some(ms) = self.ended_before_ms else {
-            return f.write_str("the command was not started");
-        };
-        if self.was_taken {
-            return f.write_str("another client may have held the lock while the command ran");
-        }
-        let side = if ms.is_sign_negative() {
-            "AFTER"
-        } else {
-            "before"
-        };
-        write!(
-            f,
-            "the command was dead {:.0} ms {side} the end of validity",
-            ms.abs()
-        )
-    }
-}
-
-impl Display for LeftRunning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            processes,
-            first_pid,
-            lock_is_kept,
-        } = self;
-        let (noun, verb) = if *processes == 1 {
-            ("process", "is")
-        } else {
-            ("processes", "are")
-        };
-        let lock = if *lock_is_kept {
-            "kept until all processes end; see --background"
-        } else {
-            "released now"
-        };
-        write!(
-            f,
-            "the command has ended, but {processes} {noun} that it started {verb} still running \
-             (process {first_pid}): the lock is {lock}"
-        )
-    }
-}
-
 /// Formats a duration for people: with tenths of a second only below a minute.
 pub(crate) fn span(span: Duration) -> String {
     if span < Duration::from_mins(1) {
@@ -613,17 +464,25 @@ mod tests {
 
     use quorlock_embedded::{Incarnation, Server, ServerConfig};
     use quorlock_groups::MultiRequest;
-    use serde_json::{Value, json};
+    use quorlock_tokio::{Quarantine, QuarantineCause};
+    use serde_json::json;
 
     use super::*;
 
-    fn keys(keys: &[&'static str]) -> KeyNames {
-        KeyNames(Keys::new(keys.iter().copied()).unwrap())
+    /// 2023-11-14T22:13:20.123Z
+    const UNTIL: u64 = 1_700_000_000_123;
+
+    fn keys(keys: &[&'static str]) -> Keys {
+        Keys::new(keys.iter().copied()).unwrap()
     }
 
-    /// The release of a lock on two nodes, and their names.
-    async fn release_on_two_nodes(are_frozen: bool) -> (Part<Release>, [String; 2]) {
-        let servers = [0, 1].map(|seed| {
+    fn object(line: &Line) -> Value {
+        serde_json::from_str(&line.fields.to_string()).unwrap()
+    }
+
+    /// Some nodes, their names, and a client for them.
+    fn nodes<const N: usize>(seeds: [u64; N]) -> ([Server; N], [String; N], Client) {
+        let servers = seeds.map(|seed| {
             let run_id = Incarnation::from_seed(seed);
             Server::start(
                 ServerConfig {
@@ -636,7 +495,12 @@ mod tests {
         });
         let names = servers.each_ref().map(|it| it.address().to_string());
         let builder = quorlock_tokio::builder().nodes(names.clone());
-        let client = builder.unwrap().build().unwrap();
+        (servers, names, builder.unwrap().build().unwrap())
+    }
+
+    /// The release of a lock on two nodes, and their names.
+    async fn release_on_two_nodes(are_frozen: bool) -> (Part<Release>, [String; 2]) {
+        let (servers, names, client) = nodes([0, 1]);
         let request = MultiRequest::new([client.lock("key")]);
         let guard = request.try_acquire().await.unwrap();
         if are_frozen {
@@ -645,9 +509,10 @@ mod tests {
         (guard.release().await.parts.remove(0), names)
     }
 
-    fn verdicts(part: &Part<Release>, is_mark: bool, unconfirmed: &[String]) -> Vec<String> {
-        let line = ReleasedLine::new(part, is_mark, unconfirmed, Duration::ZERO, 0);
-        line.nodes.into_iter().map(|it| it.verdict).collect()
+    fn verdicts(part: &Part<Release>, is_mark: bool, unconfirmed: &[String]) -> Vec<Value> {
+        let answers = answers_to(&part.told, is_mark, unconfirmed);
+        let verdict = |line| object(line).get("verdict").unwrap().clone();
+        answers.iter().map(verdict).collect()
     }
 
     /// While a slot moves, a release goes back and forth between two nodes. So its report and `close` may name different ones.
@@ -667,63 +532,12 @@ mod tests {
         assert_eq!(verdicts(&part, false, &unconfirmed), ["released"; 2]);
     }
 
-    fn acquired() -> RunEvent {
-        RunEvent::Acquired(AcquiredLine {
-            keys: keys(&["a\nb"]),
-            owner: "0a-01".to_owned(),
-            token: Some(1_700_000_000_000_001),
-            waited: Millis(Duration::from_micros(1_500)),
-            rounds: 2,
-            granted: vec!["h:1".to_owned(), "h:2".to_owned()],
-            votes_needed: 2,
-            nodes: 3,
-            valid_until_ms: 1_700_000_000_123,
-            valid_for: Millis(Duration::from_millis(9_898)),
-            embedded: false,
-        })
-    }
-
-    fn released(verdict: ReleaseVerdict) -> RunEvent {
-        let node = |node: &str, verdict: &str| NodeVerdictLine {
-            node: node.to_owned(),
-            verdict: verdict.to_owned(),
-            error: None,
-        };
-        RunEvent::Released(ReleasedLine {
-            keys: keys(&["k"]),
-            verdict,
-            nodes: vec![node("h:1", "released"), node("h:2", "gone")],
-            extensions: 4,
-            held: Millis(Duration::from_secs(2)),
-        })
-    }
-
-    fn quarantined() -> RunEvent {
-        RunEvent::Node(NodeLine {
-            name: "h:1".to_owned(),
-            state: Readiness::Quarantined,
-            problem: Some("in quarantine for 1.5 s more: it was restarted".to_owned()),
-            left: Some(Millis(Duration::from_millis(1_500))),
-            warning: None,
-        })
-    }
-
-    fn lost(ended_before_ms: f64) -> RunEvent {
-        RunEvent::Lost(LostLine {
-            keys: keys(&["k"]),
-            cause: "it expired",
-            ended_before_ms: Some(ended_before_ms),
-            was_taken: false,
-        })
-    }
-
     #[test]
     fn a_lock_that_was_taken_away_is_not_reported_as_safe() {
         let now = Instant::now();
         let until = now + Duration::from_secs(1);
         for cause in [LostCause::KeyMissing, LostCause::Overtaken] {
-            let line =
-                LostLine::new(keys(&["k"]).0, Some(cause), false, Some(now), until).to_string();
+            let line = lost(&keys(&["k"]), Some(cause), false, Some(now), until).text;
             assert!(
                 line.ends_with("held the lock while the command ran"),
                 "{line}"
@@ -740,92 +554,128 @@ mod tests {
         ] {
             assert_eq!(printable(line), shown);
         }
-        let shown = super::json(&"Zoë\u{9b}2J\u{7f}\n").unwrap();
-        assert_eq!(shown, r#""Zoë\u009b2J\u007f\n""#);
-        let read: String = serde_json::from_str(&shown).unwrap();
-        assert_eq!(read, "Zoë\u{9b}2J\u{7f}\n");
+        let shown = Fields::of("a", "Zoë\u{9b}2J\u{7f}\n").to_string();
+        assert_eq!(shown, r#"{"a":"Zoë\u009b2J\u007f\n"}"#);
+        let read: Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(read, json!({"a": "Zoë\u{9b}2J\u{7f}\n"}));
+    }
+
+    #[tokio::test]
+    async fn a_grant_is_one_line_and_json_says_the_same() {
+        let ([_one, _two, frozen], [a, b, _], client) = nodes([0, 1, 2]);
+        frozen.freeze();
+        let guard = client.lock("a\nb").acquire().await.unwrap();
+        let (owner, token, rounds) = (guard.owner(), guard.token().unwrap(), guard.grant().rounds);
+        let whole = MultiGuard::one(guard, Duration::from_micros(1_500));
+        let most = millis(whole.remaining());
+        let line = acquired(
+            &client,
+            whole.parts().first().unwrap(),
+            &whole,
+            UNTIL,
+            false,
+        );
+        let json = line.fields.to_string();
+        let (_, rest) = json.split_once(r#""valid_for_ms":"#).unwrap();
+        let (left, _) = rest.split_once(',').unwrap();
+        assert!((millis(whole.remaining())..=most).contains(&left.parse().unwrap()));
+        assert_eq!(
+            line.text,
+            format!(
+                r"acquired `a\nb` in 1.5ms, 2 of 3 votes in round {rounds} ({a}, {b}), valid until 2023-11-14T22:13:20.123Z, token {token}"
+            )
+        );
+        assert_eq!(
+            json,
+            format!(
+                r#"{{"event":"acquired","key":"a\nb","owner":"{owner}","token":{token},"waited_ms":1.5,"rounds":{rounds},"granted":["{a}","{b}"],"votes_needed":2,"nodes":3,"valid_until_ms":{UNTIL},"valid_for_ms":{left},"embedded":false}}"#
+            )
+        );
+    }
+
+    #[tokio::test]
+    async fn a_release_is_one_line_and_json_says_the_same() {
+        let (mut part, [a, b]) = release_on_two_nodes(false).await;
+        let mut line = |verdict| {
+            part.told.verdict = verdict;
+            released(&part, false, &[], Duration::from_secs(2), 4)
+        };
+        let text =
+            |words| format!("released `key` after 2.0s, {words} ({a} released, {b} released)");
+        assert_eq!(line(Verdict::Verified).text, text("verified"));
+        let words = "too late: it was lost before that, and another client may have held it since";
+        assert_eq!(line(Verdict::ExpiredEarlier).text, text(words));
+        let until = Instant::now() + Duration::from_hours(1);
+        let line = line(Verdict::Unverified { until });
+        let until = object(&line)
+            .get("unverified_until_ms")
+            .unwrap()
+            .as_u64()
+            .unwrap();
+        assert!(until.abs_diff(unix_millis(Duration::from_hours(1))) < 60_000);
+        let why = "too few nodes have confirmed it, and the lock may look held until then";
+        let words = format!("unverified until {}: {why}", utc(until));
+        assert_eq!(line.text, text(&words));
+        assert_eq!(
+            line.fields.to_string(),
+            format!(
+                r#"{{"event":"released","key":"key","verdict":"unverified","unverified_until_ms":{until},"nodes":[{{"node":"{a}","verdict":"released"}},{{"node":"{b}","verdict":"released"}}],"extensions":4,"held_ms":2000.0}}"#
+            )
+        );
     }
 
     #[test]
-    fn text_is_one_line() {
-        let unverified = ReleaseVerdict::Unverified {
-            unverified_until_ms: 1_700_000_000_123,
+    fn other_events_are_one_line_and_json_says_the_same() {
+        let now = Instant::now();
+        let at = |micros| now + Duration::from_micros(micros);
+        let lost = |dead, until| lost(&keys(&["k"]), None, false, Some(at(dead)), at(until));
+        let quarantine = Quarantine {
+            cause: QuarantineCause::Restarted(Duration::from_secs(9)),
+            left: Duration::from_millis(1_500),
+        };
+        let cause = quarantine.cause.to_string();
+        let quarantined = NodeStatus {
+            name: "h:1".to_owned(),
+            problem: Some(Problem::Quarantined(quarantine)),
+            warning: None,
         };
         let table = [
             (
-                acquired(),
-                r"acquired `a\nb` in 1.5ms, 2 of 3 votes in round 2 (h:1, h:2), valid until 2023-11-14T22:13:20.123Z, token 1700000000000001",
+                lost(0, 200_400),
+                "lost `k`: it could not be renewed in time; the command was dead 200 ms before the end of validity",
+                r#"{"event":"lost","key":"k","cause":"it could not be renewed in time","ended_before_ms":200.4}"#,
             ),
             (
-                released(ReleaseVerdict::Verified),
-                "released `k` after 2.0s, verified (h:1 released, h:2 gone)",
+                lost(3_000, 0),
+                "lost `k`: it could not be renewed in time; the command was dead 3 ms AFTER the end of validity",
+                r#"{"event":"lost","key":"k","cause":"it could not be renewed in time","ended_before_ms":-3.0}"#,
             ),
             (
-                lost(200.4),
-                "lost `k`: it expired; the command was dead 200 ms before the end of validity",
+                node(&quarantined),
+                &format!(
+                    "node h:1: in quarantine for 1.5 s more: {cause} (it may have forgotten a lock; for a test server, use --restart-check off)"
+                ),
+                &format!(
+                    r#"{{"event":"node","node":"h:1","state":"quarantined","problem":"in quarantine for 1.5 s more: {cause}","left_ms":1500.0}}"#
+                ),
             ),
             (
-                lost(-3.0),
-                "lost `k`: it expired; the command was dead 3 ms AFTER the end of validity",
+                failed(&Failed::new(Exit::NOT_YET, "held")),
+                "held",
+                r#"{"event":"failed","exit":75,"error":"held"}"#,
             ),
-            (
-                released(ReleaseVerdict::ExpiredEarlier),
-                "released `k` after 2.0s, too late: it was lost before that, and another client may have held it since (h:1 released, h:2 gone)",
-            ),
-            (
-                released(unverified),
-                "released `k` after 2.0s, unverified until 2023-11-14T22:13:20.123Z: too few nodes have confirmed it, and the lock may look held until then (h:1 released, h:2 gone)",
-            ),
-            (
-                quarantined(),
-                "node h:1: in quarantine for 1.5 s more: it was restarted (it may have forgotten a lock; for a test server, use --restart-check off)",
-            ),
-            (RunEvent::Failed(Failed::usage("no")), "no"),
         ];
-        for (line, text) in table {
-            assert_eq!(line.to_string(), text);
+        for (line, text, json) in table {
+            assert_eq!(line.text, text);
+            assert_eq!(line.fields.to_string(), json);
         }
-    }
-
-    #[test]
-    fn json_says_the_same_as_the_text() {
-        let object = |line: &RunEvent| -> Value {
-            serde_json::from_str(&super::json(line).unwrap()).unwrap()
-        };
-        assert_eq!(
-            object(&acquired()),
-            json!({"event": "acquired", "key": "a\nb", "owner": "0a-01", "token": 1_700_000_000_000_001_u64, "waited_ms": 1.5,
-                "rounds": 2, "granted": ["h:1", "h:2"], "votes_needed": 2, "nodes": 3,
-                "valid_until_ms": 1_700_000_000_123_u64, "valid_for_ms": 9898.0, "embedded": false})
-        );
-        assert_eq!(
-            object(&released(ReleaseVerdict::Unverified {
-                unverified_until_ms: 12
-            })),
-            json!({"event": "released", "key": "k", "verdict": "unverified",
-                "unverified_until_ms": 12, "extensions": 4, "held_ms": 2000.0,
-                "nodes": [{"node": "h:1", "verdict": "released"},
-                {"node": "h:2", "verdict": "gone"}]})
-        );
-        assert_eq!(
-            object(&quarantined()),
-            json!({"event": "node", "node": "h:1", "state": "quarantined", "left_ms": 1500.0,
-                "problem": "in quarantine for 1.5 s more: it was restarted"})
-        );
-        assert_eq!(
-            object(&RunEvent::Failed(Failed::new(Exit::NOT_YET, "held"))),
-            json!({"event": "failed", "exit": 75, "error": "held"})
-        );
-        assert_eq!(
-            object(&lost(1.5)),
-            json!({"event": "lost", "key": "k", "cause": "it expired", "ended_before_ms": 1.5})
-        );
     }
 
     #[test]
     fn several_keys_are_a_list() {
         let several = keys(&["c", "a\nb"]);
         assert_eq!(several.to_string(), r"`a\nb` + `c`");
-        assert_eq!(super::json(&several).unwrap(), r#"{"keys":["a\nb","c"]}"#);
+        let fields = Fields::default().with_keys(&several);
+        assert_eq!(fields.to_string(), r#"{"keys":["a\nb","c"]}"#);
     }
 }

@@ -18,9 +18,7 @@ use crate::console::{Console, start_log};
 use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{self, GroupKeys, Secrets};
-use crate::report::{
-    self, AcquiredLine, DoneLine, KeyNames, Millis, ReleasedLine, Report, RunEvent, unix_millis,
-};
+use crate::report::{self, Report, unix_millis};
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
@@ -53,9 +51,8 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
     let report = Report::new(console.clone(), args.json, args.quiet);
     let ran = secrets.and_then(|secrets| start(args, &secrets, signals, console, &report));
     let exit = ran.unwrap_or_else(|failed| {
-        let exit = failed.exit;
-        report.say(&RunEvent::Failed(failed));
-        exit
+        report.say(&report::failed(&failed));
+        failed.exit
     });
     report.settle(LAST_LINES);
     exit
@@ -128,10 +125,7 @@ async fn session(
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
-            report.say(&RunEvent::DoneElsewhere(DoneLine {
-                keys: KeyNames(keys.clone()),
-                again_in: Millis(again_in),
-            }));
+            report.say(&report::done_elsewhere(keys, again_in));
             clients.close(CLOSE, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
         }
@@ -145,15 +139,14 @@ async fn session(
     for part in guard.parts() {
         if let Some(client) = clients.of(part) {
             let embedded = args.embedded.is_some();
-            let acquired = AcquiredLine::new(client, part, &guard, until, embedded);
-            report.say(&RunEvent::Acquired(acquired));
+            report.say(&report::acquired(client, part, &guard, until, embedded));
         }
     }
     report.settle(FIRST_LINES);
     let variables = variables(&guard, until);
     let ended = supervisor.run(args, variables, &guard, report).await;
     if let Ok(Ended::Lost(lost)) = &ended {
-        report.say(&RunEvent::Lost(lost.clone()));
+        report.say(lost);
     }
     let done = Instant::now();
     let held = done.saturating_duration_since(held_since);
@@ -182,8 +175,8 @@ async fn session(
         .close(CLOSE.saturating_sub(done.elapsed()), warning)
         .await;
     for (part, extensions) in release.parts.iter().zip(extensions) {
-        let released = ReleasedLine::new(part, job.is_some(), &unconfirmed, held, extensions);
-        report.say(&RunEvent::Released(released));
+        let released = report::released(part, job.is_some(), &unconfirmed, held, extensions);
+        report.say(&released);
     }
     let Ended::Held(status) = ended? else {
         return Ok(Exit::LOST);

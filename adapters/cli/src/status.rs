@@ -1,6 +1,5 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
-use core::fmt;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -8,47 +7,20 @@ use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
-    CommandError, Fencing, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
+    CommandError, Fencing, Holder, LockStatus, NodeStatus, Problem, ServerError, StoredLock,
 };
-use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{CLUSTER_DOWN, Holding, KeyLine, Observer, text};
-use crate::report::{Millis, NodeLine, Readiness, complain};
+use crate::observer::{CLUSTER_DOWN, Holding, Observer};
+use crate::report::{self, Fields, Line, complain};
 
 /// Why `unlock` does not believe a node.
 const CUT_OFF: &str =
     "the node of the key says that its cluster is down, so another node may have the lock";
-
-/// One line of the output. In JSON, `event` is the name of the variant.
-#[derive(Clone, Debug, Serialize)]
-#[serde(tag = "event", rename_all = "snake_case")]
-pub(crate) enum StatusLine {
-    Key(KeyLine),
-    Node(NodeStatusLine),
-    Quorum(QuorumLine),
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct NodeStatusLine {
-    #[serde(flatten)]
-    node: NodeLine,
-    /// What this node stores for the lock.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lock: Option<Holding>,
-}
-
-/// A summary of all nodes.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct QuorumLine {
-    votes: usize,
-    votes_needed: usize,
-    nodes: usize,
-}
 
 /// Asks all nodes. With `unlock`, it takes the lock away from its holder first. Returns the lines and the exit status.
 ///
@@ -58,7 +30,7 @@ pub(crate) fn status(
     args: &AskArgs,
     key: Option<Bytes>,
     unlock: bool,
-) -> Result<(Vec<StatusLine>, Exit), Failed> {
+) -> Result<(Vec<Line>, Exit), Failed> {
     let group = NodeGroup::of_key(&args.nodes, key.as_ref())?;
     let secrets = Secrets::read(&args.nodes)?;
     block_on(async {
@@ -84,7 +56,7 @@ pub(crate) fn status(
             }
             // if this takes too long, the line shows the owner instead of the client's name
             observer.find_holders([&status], left()).await;
-            lock = Some((observer.line(key, &status), status));
+            lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
         // both run at the same time, because a slow node may delay either of them until the time is over
@@ -253,72 +225,53 @@ fn votes(nodes: &[NodeStatus]) -> usize {
     nodes.iter().filter(|node| node.problem.is_none()).count()
 }
 
-fn lines(
-    nodes: &[NodeStatus],
-    lock: Option<(KeyLine, LockStatus)>,
-    votes_needed: usize,
-) -> Vec<StatusLine> {
-    let stored = |name: &str| {
-        let (_, status) = lock.as_ref()?;
-        let (_, stored) = status.nodes.iter().find(|(node, _)| node == name)?;
-        Some(holding(stored))
-    };
-    let node = |status: &NodeStatus| {
-        StatusLine::Node(NodeStatusLine {
-            node: NodeLine::new(status),
-            lock: stored(&status.name),
-        })
+/// A line for each node, one for all nodes, and one for the lock.
+fn lines(nodes: &[NodeStatus], lock: Option<(Line, LockStatus)>, votes_needed: usize) -> Vec<Line> {
+    let node = |node: &NodeStatus| {
+        let mut stored = lock.iter().flat_map(|(_, status)| &status.nodes);
+        match stored.find(|(name, _)| *name == node.name) {
+            Some((_, stored)) => node_with_lock(node, stored),
+            None => report::node(node),
+        }
     };
     let mut lines: Vec<_> = nodes.iter().map(node).collect();
-    lines.push(StatusLine::Quorum(QuorumLine {
-        votes: votes(nodes),
-        votes_needed,
-        nodes: nodes.len(),
-    }));
-    lines.extend(lock.map(|(line, _)| StatusLine::Key(line)));
+    let (votes, nodes) = (votes(nodes), nodes.len());
+    let text = format!("{votes} of {nodes} nodes vote, {votes_needed} needed");
+    let fields = Fields::of("event", "quorum")
+        .with("votes", votes)
+        .with("votes_needed", votes_needed)
+        .with("nodes", nodes);
+    lines.push(Line::new(text, fields));
+    if let Some((lock, _)) = lock {
+        let fields = Fields::of("event", "key").and(lock.fields);
+        lines.push(Line::new(format!("lock {}", lock.text), fields));
+    }
     lines
 }
 
-/// The state of a lock on one node.
-fn holding(stored: &Result<StoredLock, CommandError>) -> Holding {
-    match stored {
-        Ok(StoredLock { owner: None, .. }) => Holding::Free,
-        Ok(StoredLock {
-            owner: Some(owner),
-            left,
-        }) => match (text(owner), left.map(Millis)) {
-            (owner, Some(left)) if owner == Owner::DONE.to_string() => Holding::Done { left },
-            (owner, left) => Holding::Held {
-                owner,
-                client: None,
-                left,
-            },
-        },
-        Err(error) => Holding::Unknown {
-            error: Some(error.to_string()),
-        },
-    }
-}
-
-impl fmt::Display for StatusLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key(line) => write!(f, "lock {line}"),
-            Self::Node(NodeStatusLine { node, lock }) => {
-                node.fmt(f)?;
-                match lock {
-                    Some(Holding::Unknown { .. }) if node.state == Readiness::Unusable => Ok(()),
-                    Some(stored) => write!(f, "; the lock: {stored}"),
-                    None => Ok(()),
-                }
-            }
-            Self::Quorum(QuorumLine {
-                votes,
-                votes_needed,
-                nodes,
-            }) => write!(f, "{votes} of {nodes} nodes vote, {votes_needed} needed"),
+/// The line of a node, with what it stores for the lock.
+fn node_with_lock(node: &NodeStatus, stored: &Result<StoredLock, CommandError>) -> Line {
+    let (words, lock) = match stored {
+        Ok(stored) => {
+            let holder = match (stored.owner.clone(), stored.left) {
+                (None, _) => Holder::Free,
+                (_, Some(left)) if stored.is_mark() => Holder::Done(left),
+                (Some(owner), left) => Holder::Held { owner, left },
+            };
+            let holding = Holding::new(&holder, None);
+            (holding.state + &holding.rest, holding.fields)
         }
+        Err(error) => {
+            let fields = Fields::of("state", "unknown").with("error", error.to_string());
+            (error.to_string(), fields)
+        }
+    };
+    let mut line = report::node(node);
+    // the problem of an unusable node already says why the lock is unknown
+    if stored.is_ok() || matches!(node.problem, None | Some(Problem::Quarantined(_))) {
+        line.text.extend(["; the lock: ", &words]);
     }
+    Line::new(line.text, line.fields.with_json("lock", lock))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use crate::exit::{Exit, Failed};
 use crate::keeper::{
     Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper, own_group_and_session,
 };
-use crate::report::{LostLine, Report, RunEvent};
+use crate::report::{self, Line, Report};
 use crate::signals::{Signals, blocked_during, unblocked};
 
 /// How long a signal to several processes may take to reach all of them. After that, the keeper knows whether the command
@@ -46,7 +46,7 @@ pub(crate) enum Ended {
     /// The lock was held all the time.
     Held(ExitStatus),
     /// The lock was lost, or nearly lost, before the command started or while it ran.
-    Lost(LostLine),
+    Lost(Line),
 }
 
 /// Receives signals, and starts the keeper before the lock is acquired.
@@ -158,7 +158,7 @@ impl Supervisor {
                         let held = Ended::Held(ExitStatus::from_raw(ended.status));
                         return Ok(lost_while(ended, guard, lost).map_or(held, Ended::Lost));
                     }
-                    Some(FromKeeper::LeftRunning(left)) => report.say(&RunEvent::LeftRunning(left)),
+                    Some(FromKeeper::LeftRunning(left)) => report.say(&report::left_running(left)),
                     Some(FromKeeper::NotStarted(number)) => {
                         let error = io::Error::from_raw_os_error(number);
                         let exit = Exit::of_exec_error(&error);
@@ -168,7 +168,7 @@ impl Supervisor {
                         was_started = true;
                         self.keeper.tell(&ToKeeper::Go).await;
                     }
-                    Some(FromKeeper::Unkillable(pid)) => report.say(&RunEvent::Unkillable { pid }),
+                    Some(FromKeeper::Unkillable(pid)) => report.say(&report::unkillable(pid)),
                     None => {
                         self.keeper.kill_what_it_left(report).await;
                         return Err(keeper_died(was_started));
@@ -313,7 +313,7 @@ fn drain(came: &UnixStream) {
     while came.try_read(&mut [0; 64]).is_ok_and(|length| length > 0) {}
 }
 
-fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> Option<LostLine> {
+fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> Option<Line> {
     // this process may have been stopped since then, and the lease may have ended meanwhile
     let ago = Moment::now().since(ended.at);
     let now = Instant::now();
@@ -334,5 +334,5 @@ fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> 
         None => return None,
     };
     let dead_at = ended.was_started.then_some(dead_at);
-    Some(LostLine::new(keys, cause, suspended, dead_at, valid_until))
+    Some(report::lost(&keys, cause, suspended, dead_at, valid_until))
 }

@@ -9,15 +9,14 @@ use humantime::format_rfc3339_seconds;
 use quorlock_tokio::{CommandError, Fencing, Holder, LockStatus};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::tcgetwinsize;
-use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::args::LockArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{KeyLine, Observer, client_id};
-use crate::report::{self, json, printable, unix_millis, written};
+use crate::observer::{Observer, client_id};
+use crate::report::{self, Fields, printable, unix_millis, written};
 
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -27,15 +26,6 @@ const COLUMNS: u16 = 80;
 
 /// Moves to the start of the line and clears it.
 const CLEAR: &str = "\r\x1b[K";
-
-#[derive(Debug, Serialize)]
-struct HolderChange {
-    at_ms: u64,
-    #[serde(flatten)]
-    lock: KeyLine,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
 
 /// Why the state of a lock is unknown.
 fn error(status: &LockStatus) -> Option<String> {
@@ -63,10 +53,10 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
         observer.find_holders([&status], Duration::MAX).await;
-        let lock = observer.line(args.key.clone(), &status);
+        let lock = observer.holding(&status);
         let mut text = String::new();
         // two clients may have the same name and address
-        let (state, client) = (lock.holding.state(), client_id(&status));
+        let (state, client) = (lock.state.clone(), client_id(&status));
         let seen = Some((state.clone(), client));
         let is_new = seen != former;
         former = seen;
@@ -85,14 +75,14 @@ async fn look(args: &LockArgs) -> Result<(), Failed> {
         if is_live {
             let columns = tcgetwinsize(&out).map_or(0, |size| size.ws_col);
             let columns = if columns == 0 { COLUMNS } else { columns };
-            let shown = format!("{line}{}", lock.holding.rest());
+            let shown = format!("{line}{}", lock.rest);
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
-            let at_ms = unix_millis(Duration::ZERO);
-            let error = error(&status);
-            let seen = json(&HolderChange { at_ms, lock, error });
-            text = seen.map_err(|error| Failed::system("JSON", error))? + "\n";
+            let fields = Fields::of("at_ms", unix_millis(Duration::ZERO))
+                .and(lock.line(&args.key).fields)
+                .with("error", error(&status));
+            text = format!("{fields}\n");
         } else if is_new {
             text.extend([&line, "\n"]);
         }

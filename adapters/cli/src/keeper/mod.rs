@@ -36,7 +36,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::exit::{Exit, Failed};
-use crate::report::{self, Report, RunEvent};
+use crate::report::{self, Report};
 use crate::signals::blocked_during;
 
 pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
@@ -176,8 +176,7 @@ impl Keeper {
                 && !is_reported
             {
                 is_reported = true;
-                let pid = pid.as_raw_pid();
-                report.say(&RunEvent::Unkillable { pid });
+                report.say(&report::unkillable(pid.as_raw_pid()));
             }
             let pause = if is_reported { 100 } else { 1 };
             tokio::time::sleep(Duration::from_millis(pause)).await;
