@@ -10,8 +10,8 @@
 //! | [`keeper`] | the process that ends the command in time |
 //! | [`deadline`] | when the command must end |
 //! | [`signals`] | catches signals |
-//! | [`status`](mod@status), [`list`](mod@list), [`watch`](mod@watch), [`arm`](mod@arm) | the other commands |
-//! | [`observer`] | reads who has a lock |
+//! | [`observer`] | `quorlock list` and `quorlock watch`: who holds a lock |
+//! | [`status`](mod@status), [`arm`](mod@arm) | the other commands |
 //! | [`connection`] | sends single commands to a node |
 //! | [`report`] | what the user reads, as text or JSON |
 //! | [`console`] | stderr and the log |
@@ -25,7 +25,6 @@ mod console;
 mod deadline;
 mod exit;
 mod keeper;
-mod list;
 mod nodes;
 mod observer;
 mod report;
@@ -33,7 +32,6 @@ mod run;
 mod signals;
 mod status;
 mod supervise;
-mod watch;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -50,14 +48,14 @@ fn main() -> ExitCode {
         Ok(Cli { command }) => match command {
             Action::Arm(args) => report::answer(arm::arm(&args), args.json),
             Action::Run(args) => run::run(&args),
-            Action::List(args) => report::answer(list::list(&args), args.ask.json),
+            Action::List(args) => report::answer(observer::list(&args), args.ask.json),
             Action::Status(StatusArgs { key, ask }) => {
                 report::answer(status::status(&ask, key, false), ask.json)
             }
             Action::Unlock(LockArgs { key, ask }) => {
                 report::answer(status::status(&ask, Some(key), true), ask.json)
             }
-            Action::Watch(args) => watch::watch(&args),
+            Action::Watch(args) => observer::watch(&args),
         },
         Err(help) if help.exit_code() == 0 => {
             // a pager may have closed its input
