@@ -13,15 +13,13 @@
 //! | [`observer`] | `quorlock list` and `quorlock watch`: who holds a lock |
 //! | [`status`](mod@status), [`arm`](mod@arm) | the other commands |
 //! | [`connection`] | sends single commands to a node |
-//! | [`report`] | what the user reads, as text or JSON |
-//! | [`console`] | stderr and the log |
+//! | [`report`] | what the user reads, as text or JSON, and the log |
 //! | [`exit`] | exit statuses |
 
 mod args;
 mod arm;
 mod client;
 mod connection;
-mod console;
 mod deadline;
 mod exit;
 mod keeper;

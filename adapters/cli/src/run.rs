@@ -14,11 +14,10 @@ use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
-use crate::console::{Console, start_log};
 use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{self, GroupKeys, Secrets};
-use crate::report::{self, Report, unix_millis};
+use crate::report::{self, Console, Report, start_log, unix_millis};
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
