@@ -15,8 +15,7 @@ use quorlock_core::{
 use quorlock_tokio::{ConfigError, NodeUrl};
 
 use crate::args::ArmArgs;
-use crate::client::block_on;
-use crate::connection::AdminConnection;
+use crate::client::{AdminConnection, block_on};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{Fields, Line, millis};

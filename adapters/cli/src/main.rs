@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`args`] | options and their help texts |
 //! | [`nodes`] | which nodes have a key |
-//! | [`client`] | the clients of one command, and reports about their nodes |
+//! | [`client`] | clients and single connections, and reports about their nodes |
 //! | [`run`](mod@run) | `quorlock run`: acquires, runs the command, releases |
 //! | [`supervise`] | watches the command while the lock is held |
 //! | [`keeper`] | the process that ends the command in time |
@@ -12,14 +12,12 @@
 //! | [`signals`] | catches signals |
 //! | [`observer`] | `quorlock list` and `quorlock watch`: who holds a lock |
 //! | [`status`](mod@status), [`arm`](mod@arm) | the other commands |
-//! | [`connection`] | sends single commands to a node |
 //! | [`report`] | what the user reads, as text or JSON, and the log |
 //! | [`exit`] | exit statuses |
 
 mod args;
 mod arm;
 mod client;
-mod connection;
 mod deadline;
 mod exit;
 mod keeper;

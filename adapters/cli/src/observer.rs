@@ -20,8 +20,7 @@ use rustix::termios::tcgetwinsize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{AskArgs, ListArgs, LockArgs};
-use crate::client::{block_on, builder, start};
-use crate::connection::{AdminConnection, within};
+use crate::client::{AdminConnection, block_on, builder, start, within};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{self, Fields, Line, complain, millis, printable, span, unix_millis, written};
