@@ -20,7 +20,6 @@
 
 mod link;
 mod process;
-mod starter;
 mod tree;
 mod witness;
 
@@ -52,8 +51,8 @@ pub(crate) fn run_helper() -> Option<Exit> {
     let ended = if helper == KEEPER {
         let job = arguments.next().and_then(|job| job.to_str()?.parse().ok());
         process::run(job.and_then(Pid::from_raw))
-    } else if helper == starter::ARGUMENT {
-        starter::run(&arguments.collect::<Vec<_>>())
+    } else if helper == tree::STARTER {
+        tree::run_starter(&arguments.collect::<Vec<_>>())
     } else if helper == witness::ARGUMENT {
         witness::run()
     } else {

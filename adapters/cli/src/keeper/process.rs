@@ -13,8 +13,9 @@ use rustix::process::{
 };
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
-use super::starter;
-use super::tree::{CommandState, ProcessTree, descendants, is_stopped, own_group_and_session};
+use super::tree::{
+    CommandState, ProcessTree, descendants, error_number, is_stopped, own_group_and_session,
+};
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
@@ -64,7 +65,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let tree = match ProcessTree::start(&job, terminal_job) {
         Ok(tree) => tree,
         Err(error) => {
-            let news = FromKeeper::NotStarted(starter::number(&error));
+            let news = FromKeeper::NotStarted(error_number(&error));
             return orders.get_mut().write_all(&line(&news)?);
         }
     };

@@ -1,12 +1,15 @@
-//! The processes of the command: finds, signals and kills them.
+//! The processes of the command: starts, finds, signals and kills them.
 
+use core::convert::Infallible;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -14,8 +17,10 @@ use rustix::process::{
     kill_process_group,
 };
 
-use super::link::{Assignment, helper, send_stdin};
-use super::starter;
+use super::link::{Assignment, helper, receive_stdin, send_stdin};
+
+/// The first argument of a starter. The others are the command.
+pub(super) const STARTER: &str = "__starter";
 
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
 const ADOPTS: bool = cfg!(target_os = "linux");
@@ -46,7 +51,7 @@ pub(super) enum CommandState {
 }
 
 impl ProcessTree {
-    /// Starts the [`starter`] of the command, which waits for [`go`](Self::go).
+    /// Starts the [starter](run_starter) of the command, which waits for [`go`](Self::go).
     ///
     /// In a terminal, the command joins the shell's job. Only there can it read from the terminal and get Ctrl-C and Ctrl-Z.
     ///
@@ -54,7 +59,7 @@ impl ProcessTree {
     /// The system has no process or file descriptor left.
     pub(super) fn start(job: &Assignment, terminal_job: Option<Pid>) -> io::Result<Self> {
         let (starter, its) = UnixStream::pair()?;
-        let mut command = helper(starter::ARGUMENT, "lock-starter")?;
+        let mut command = helper(STARTER, "lock-starter")?;
         command.args(&job.command).stdin(OwnedFd::from(its));
         for (name, value) in &job.variables {
             match value {
@@ -184,6 +189,37 @@ impl ProcessTree {
         }
         kill_all(descendants(), self.shared)
     }
+}
+
+/// Runs the starter: the process that becomes the command when the keeper lets it. Returns only if the command can't be started,
+/// and tells the keeper why.
+///
+/// The keeper can't start a process and look at the clock or at its signals in one step. So it first starts this process, which
+/// has the place of the command and catches no signal. From then on, a signal to the whole job can't miss the command, and the
+/// keeper can end it. The keeper then checks the deadline, and sends the standard input as the order to go on.
+pub(super) fn run_starter(words: &[OsString]) -> io::Result<()> {
+    let mut keeper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let Err(error) = exec(&keeper, words);
+    // this fails only if the keeper has died
+    let _ = keeper.write_all(&error_number(&error).to_ne_bytes());
+    Ok(())
+}
+
+/// The number of a system error.
+pub(super) fn error_number(error: &io::Error) -> i32 {
+    error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())
+}
+
+fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
+    rustix::stdio::dup2_stdin(receive_stdin(keeper)?)?;
+    let (program, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
+    let error = Command::new(program).args(arguments).exec();
+    if error_number(&error) != Errno::NOEXEC.raw_os_error() {
+        return Err(error);
+    }
+    // A script without `#!`. Unlike glibc, musl does not pass it to /bin/sh. The shell finds it in `PATH`, and runs it.
+    let mut shell = Command::new("/bin/sh");
+    Err(shell.args(["-c", r#"exec "$0" "$@""#]).args(words).exec())
 }
 
 /// Whether a terminal sends this signal to all steps of a script.
@@ -353,7 +389,7 @@ mod tests {
 
     use core::cell::Cell;
     use std::io::{BufRead, BufReader};
-    use std::process::{Command, Stdio};
+    use std::process::Stdio;
     use std::thread;
 
     use rustix::process::getpriority_process;
