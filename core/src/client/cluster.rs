@@ -24,7 +24,7 @@ use crate::wire::command::CommandId;
 impl CoreClient {
     /// Connects to the seeds that are not in use yet. Returns all seeds for which the client has room.
     pub(super) fn find_seeds(&mut self) -> NodeSet {
-        let seeds = self.cluster.iter().flat_map(|it| &it.config.seeds);
+        let seeds = self.config.cluster.iter().flat_map(|it| &it.seeds);
         let seeds: Vec<_> = seeds.cloned().collect();
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
@@ -35,18 +35,14 @@ impl CoreClient {
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
     fn find_seeds_if_stuck(&mut self, primaries: NodeSet, reaches_most: bool) -> NodeSet {
         let now = self.locks.cx.now;
-        let Some(cluster) = &mut self.cluster else {
-            return NodeSet::EMPTY;
-        };
+        let cluster = &mut self.cluster;
         if reaches_most || primaries != cluster.primaries || self.locks.table.holds_lock() {
             cluster.stuck_since = None;
         } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
             <= now
         {
             let seeds = self.find_seeds();
-            if let Some(cluster) = &mut self.cluster {
-                cluster.doubtful = seeds.difference(cluster.primaries);
-            }
+            self.cluster.doubtful = seeds.difference(self.cluster.primaries);
             return seeds;
         }
         NodeSet::EMPTY
@@ -54,20 +50,18 @@ impl CoreClient {
 
     /// The node at this address. Adds it if it is new; `None` if the client has as many nodes as it can have.
     fn find(&mut self, endpoint: Endpoint) -> Option<NodeId> {
-        let members = self.locks.cx.nodes.members;
-        let cluster = self.cluster.as_mut()?;
-        let known = |node: &NodeId| cluster.endpoint(*node) == Some(&endpoint);
-        if let Some(node) = members.iter().find(known) {
+        let known = |node: &NodeId| self.endpoint(*node) == Some(&endpoint);
+        if let Some(node) = self.nodes().iter().find(known) {
             return Some(node);
         }
-        let node = self.locks.cx.add_node()?;
-        let mut config = cluster.config.node.clone();
+        let mut config = self.config.cluster.as_ref()?.node.clone();
         config.name = alloc::format!("{endpoint}");
-        let limits = self.config.decode_limits();
-        let mut link = Link::new(config, limits, self.config.replication);
-        link.session.needs.cluster = true;
-        store(&mut cluster.endpoints, node, endpoint);
-        store(&mut self.links, node, link);
+        let node = self.locks.cx.nodes.add(&self.config)?;
+        let link = Link::new(config, Some(endpoint), &self.config);
+        match self.links.get_mut(node.index()) {
+            Some(former) => *former = link,
+            None => self.links.push(link),
+        }
         self.connect(node);
         Some(node)
     }
@@ -79,15 +73,13 @@ impl CoreClient {
                 self.fail_unsent(node, command, Problem::TooManyPrimaries);
                 continue;
             };
-            if !asking {
-                self.locks.cx.topology.learn_slot(slot, to);
-                if let Some(cluster) = &mut self.cluster {
-                    cluster.primaries.insert(to);
-                }
-                self.want_slots(self.locks.cx.now);
-            } else if let Some(cluster) = &mut self.cluster {
+            if asking {
                 let until = self.locks.cx.now + self.config.max_ttl.as_duration();
-                cluster.importing.insert(to, until);
+                self.cluster.importing.insert(to, until);
+            } else {
+                self.locks.cx.topology.learn_slot(slot, to);
+                self.cluster.primaries.insert(to);
+                self.want_slots(self.locks.cx.now);
             }
             self.locks
                 .handle_redirect(self.locks.cx.now, node, command, (to, asking));
@@ -96,8 +88,8 @@ impl CoreClient {
 
     /// Asks for the map at `soonest`, or later if the last question was just before.
     pub(super) fn want_slots(&mut self, soonest: Instant) {
-        let least = self.config.timing.refresh.pause(1);
-        if let Some(cluster) = &mut self.cluster {
+        if self.config.cluster.is_some() {
+            let (cluster, least) = (&mut self.cluster, self.config.timing.refresh.pause(1));
             let earliest = cluster.asked.map_or(soonest, |(_, at)| at + least);
             cluster.due = cluster.due.min(soonest.max(earliest));
             cluster.wanted = true;
@@ -106,10 +98,10 @@ impl CoreClient {
 
     /// Asks for the map after a pause, which grows from one time to the next.
     pub(super) fn want_slots_later(&mut self) {
-        let refresh = self.config.timing.refresh;
-        if let Some(cluster) = &mut self.cluster {
-            cluster.attempts = cluster.attempts.saturating_add(1);
-            let pause = self.random.jitter(refresh.pause(cluster.attempts));
+        if self.config.cluster.is_some() {
+            self.cluster.attempts = self.cluster.attempts.saturating_add(1);
+            let pause = self.config.timing.refresh.pause(self.cluster.attempts);
+            let pause = self.random.jitter(pause);
             self.want_slots(self.locks.cx.now + pause);
         }
     }
@@ -118,9 +110,7 @@ impl CoreClient {
     pub(super) fn ask_for_slots(&mut self) {
         let now = self.locks.cx.now;
         let ready = self.ready_nodes();
-        let Some(cluster) = &mut self.cluster else {
-            return;
-        };
+        let cluster = &mut self.cluster;
         cluster.due = Instant::NEVER;
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
@@ -143,15 +133,15 @@ impl CoreClient {
     /// cluster, so the client may connect to its seeds.
     pub(super) fn check_map(&mut self, node: NodeId, reply: SlotsReply) -> SlotsReply {
         let ready = self.ready_nodes().difference(node.into());
-        let Some(cluster) = &mut self.cluster else {
-            return reply;
-        };
+        let mut seeds = self.config.cluster.iter().flat_map(|it| &it.seeds);
+        let is_seed = seeds.any(|seed| self.endpoint(node) == Some(seed));
+        let cluster = &mut self.cluster;
         let others = cluster
             .primaries
             .intersection(ready)
             .difference(cluster.in_trouble);
         if !reply.ranges.is_empty() {
-            if cluster.believes(node, &reply, !others.is_empty()) {
+            if cluster.believes(node, is_seed, &reply, !others.is_empty()) {
                 cluster.in_trouble.remove(node);
                 cluster.ignored_maps = 0;
                 return reply;
@@ -169,9 +159,7 @@ impl CoreClient {
     /// A node has answered the question for the slots. `reply` is empty if the answer has no usable map.
     pub(super) fn on_slots(&mut self, node: NodeId, reply: SlotsReply) {
         let ready = self.ready_nodes();
-        let Some(cluster) = &mut self.cluster else {
-            return;
-        };
+        let cluster = &mut self.cluster;
         // the client has asked another node since, which may know more; but all locks wait for the first map
         let is_first = cluster.primaries.is_empty() && !reply.ranges.is_empty();
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
@@ -206,17 +194,10 @@ impl CoreClient {
         let primaries = map.nodes();
         let mut whole = map.is_whole();
         let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(ready));
-        if let Some(cluster) = &mut self.cluster
-            && !primaries.is_empty()
-        {
-            (cluster.primaries, cluster.ids) = (primaries, reply.ids);
+        if !primaries.is_empty() {
+            (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.locks.set_slots(self.locks.cx.now, map);
-            let others = self
-                .locks
-                .cx
-                .nodes
-                .members
-                .difference(primaries.union(seeds));
+            let others = self.nodes().difference(primaries.union(seeds));
             if !is_old {
                 whole &= self.retire(others);
             } else if is_first {
@@ -232,14 +213,12 @@ impl CoreClient {
             whole &= !is_old;
         }
         if whole && primaries.iter().all(|node| self.is_ready(node)) {
-            if let Some(cluster) = &mut self.cluster {
-                cluster.attempts = 0;
-            }
+            self.cluster.attempts = 0;
         } else {
             self.want_slots_later();
         }
         // With a map, the locks may use all ready seeds. Without one, they may use only this node, and follow its redirects.
-        for other in self.locks.cx.nodes.members {
+        for other in self.nodes() {
             let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
             if is_new && (other == node || !self.waits_for_map(other)) {
                 self.offer_to_locks(other);
@@ -250,16 +229,15 @@ impl CoreClient {
     /// Whether this is a seed that the locks must not use yet. The cluster may know it under an address that the client can't
     /// reach. Then the client would drop the seed when the map arrives, and could not renew a lock from it.
     pub(super) fn waits_for_map(&self, node: NodeId) -> bool {
-        let has_no_map = self
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.primaries.is_empty());
+        let has_no_map = self.config.cluster.is_some() && self.cluster.primaries.is_empty();
         has_no_map && self.locks.cx.nodes.info(node).is_none()
     }
 
     fn ready_nodes(&self) -> NodeSet {
-        let members = self.locks.cx.nodes.members;
-        members.iter().filter(|node| self.is_ready(*node)).collect()
+        self.nodes()
+            .iter()
+            .filter(|node| self.is_ready(*node))
+            .collect()
     }
 
     fn is_ready(&self, node: NodeId) -> bool {
@@ -276,7 +254,7 @@ impl CoreClient {
             let Some(link) = self.links.get_mut(node.index()) else {
                 continue;
             };
-            let until = self.cluster.as_ref().and_then(|it| it.importing.get(&node));
+            let until = self.cluster.importing.get(&node);
             let imports = until.is_some_and(|until| *until > self.locks.cx.now);
             if imports || link.phase == LinkPhase::Ready && link.session.in_flight() > 0 {
                 all = false;
@@ -293,19 +271,9 @@ impl CoreClient {
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));
             self.drop_requests(node, unanswered);
             self.locks.cx.remove_node(node);
-            if let Some(cluster) = &mut self.cluster {
-                cluster.doubtful.remove(node);
-                cluster.in_trouble.remove(node);
-            }
+            self.cluster.doubtful.remove(node);
+            self.cluster.in_trouble.remove(node);
         }
         all
-    }
-}
-
-/// Stores the value at the index of a node. It replaces the value of a former node, or is appended.
-fn store<T>(values: &mut Vec<T>, node: NodeId, value: T) {
-    match values.get_mut(node.index()) {
-        Some(former) => *former = value,
-        None => values.push(value),
     }
 }

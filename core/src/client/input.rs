@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use quorlock_resp::Value;
 
 use super::{AFTER_MISS, CoreClient};
-use crate::cluster::Cluster;
+use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
-use crate::cluster::slots_reply::SlotsReply;
+use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::connection::{Received, SessionError};
 use crate::lock::round::RoundAnswer;
@@ -44,7 +44,7 @@ impl CoreClient {
             now,
             node,
             locks: &mut self.locks,
-            cluster: self.cluster.as_ref(),
+            endpoint: link.endpoint.as_ref(),
             replication: self.config.replication,
             granted: &mut link.granted,
             open_waits: &mut link.open_waits,
@@ -83,10 +83,8 @@ impl CoreClient {
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
         }
-        if found.map_may_be_old
-            && let Some(cluster) = &mut self.cluster
-        {
-            cluster.in_trouble.insert(node);
+        if found.map_may_be_old {
+            self.cluster.in_trouble.insert(node);
             // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
@@ -117,7 +115,8 @@ struct Reader<'a> {
     now: Instant,
     node: NodeId,
     locks: &'a mut Locks,
-    cluster: Option<&'a Cluster>,
+    /// The address of the node, in a cluster.
+    endpoint: Option<&'a Endpoint>,
     replication: Option<Replication>,
     /// See [`Link::granted`].
     granted: &'a mut VecDeque<(CommandId, Answer)>,
@@ -204,8 +203,8 @@ impl Reader<'_> {
             }
             Received::Reply(NodeRequest::Slots, value, _) => {
                 self.found.slots = self
-                    .cluster
-                    .map(|it| it.slots(node, value).unwrap_or_default());
+                    .endpoint
+                    .map(|asked| slots_reply::read(value, asked).unwrap_or_default());
             }
         }
     }
@@ -213,8 +212,8 @@ impl Reader<'_> {
     /// Reads the reply to a command that was sent at `sent`; `None` if another node has to answer it.
     fn read(&mut self, command: CommandId, value: Value<'_>, sent: Instant) -> Option<Answer> {
         let (now, node) = (self.now, self.node);
-        if let (Some(cluster), Some(line)) = (self.cluster, value.as_error()) {
-            if let Some(redirect) = cluster.redirect(node, line) {
+        if let (Some(asked), Some(line)) = (self.endpoint, value.as_error()) {
+            if let Some(redirect) = Redirect::read(line, asked) {
                 self.found.redirects.push((command, redirect));
                 return None;
             }

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use crate::cluster::Cluster;
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::slots_reply::SlotsReply;
-use crate::config::{Config, ConfigError, Credentials};
+use crate::config::{Config, ConfigError, Credentials, NodeConfig};
 use crate::connection::health::{Link, LinkDuty, LinkPhase, NodeRequest};
 use crate::event::{Event, LeaseLostCause, LockId, Warning};
 use crate::keys::Keys;
@@ -63,7 +63,7 @@ const AFTER_MISS: Duration = Duration::from_secs(1);
 pub struct CoreClient {
     config: Arc<Config>,
     locks: Locks,
-    cluster: Option<Cluster>,
+    cluster: Cluster,
     links: Vec<Link>,
     link_timers: Timers,
     /// How many connections were made, to all nodes together.
@@ -122,13 +122,12 @@ impl CoreClient {
         let least = Duration::from_millis(1);
         config.timing.ping_after = config.timing.ping_after.max(least);
         config.timing.stall_after = config.timing.stall_after.max(least);
-        let (limits, replication) = (config.limits.decoder, config.replication);
-        let link = |node: &_| Link::new(Clone::clone(node), limits, replication);
         let config = Arc::new(config);
+        let link = |node: &NodeConfig| Link::new(node.clone(), None, &config);
         let mut client = Self {
             locks: Locks::new(Arc::clone(&config), now)?,
             links: config.nodes.iter().map(link).collect(),
-            cluster: config.cluster.clone().map(Cluster::new),
+            cluster: Cluster::new(),
             link_timers: Timers::default(),
             connections: 0,
             outputs: VecDeque::new(),
@@ -170,7 +169,7 @@ impl CoreClient {
     /// the adapter knows.
     #[must_use]
     pub fn endpoint(&self, node: NodeId) -> Option<&Endpoint> {
-        self.cluster.as_ref()?.endpoint(node)
+        self.links.get(node.index())?.endpoint.as_ref()
     }
 
     /// The nodes that vote on a key; `None` if the client does not know yet which node of the cluster has its hash slot.
@@ -714,8 +713,7 @@ impl CoreClient {
 
     /// When the client asks the cluster for its slots next.
     fn slots_due(&self) -> Option<Instant> {
-        let due = self.cluster.as_ref()?.due();
-        due.filter(|_| !self.locks.is_closed())
+        self.cluster.due().filter(|_| !self.locks.is_closed())
     }
 
     /// The link of a connection, unless a newer connection has replaced it.

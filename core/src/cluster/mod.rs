@@ -9,13 +9,8 @@ pub(crate) mod topology;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use quorlock_resp::Value;
-
-use endpoint::Endpoint;
-use redirect::Redirect;
 use slots_reply::SlotsReply;
 
-use crate::config::ClusterConfig;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::time::Instant;
 
@@ -23,12 +18,9 @@ use crate::time::Instant;
 /// That usually takes a few seconds, in which the seeds can answer.
 const MOST_IGNORED: usize = 8;
 
-/// What the client knows of the cluster.
+/// What the client knows of the cluster. A client without a cluster never changes this.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(crate) config: ClusterConfig,
-    /// The address of each node, including those that were dropped.
-    pub(crate) endpoints: Vec<Endpoint>,
     /// Nodes that have slots, as far as we know.
     pub(crate) primaries: NodeSet,
     /// The ids of all nodes in the map that the client uses.
@@ -55,10 +47,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) const fn new(config: ClusterConfig) -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
-            config,
-            endpoints: Vec::new(),
             primaries: NodeSet::EMPTY,
             ids: BTreeSet::new(),
             in_trouble: NodeSet::EMPTY,
@@ -78,27 +68,16 @@ impl Cluster {
         Some(self.due).filter(|at| *at != Instant::NEVER)
     }
 
-    pub(crate) fn endpoint(&self, node: NodeId) -> Option<&Endpoint> {
-        self.endpoints.get(node.index())
-    }
-
-    /// The node to ask instead, if this error names one.
-    pub(crate) fn redirect(&self, node: NodeId, error: &[u8]) -> Option<Redirect> {
-        Redirect::read(error, self.endpoint(node)?)
-    }
-
-    /// Reads the slots from a reply; `None` if it makes no sense.
-    pub(crate) fn slots(&self, node: NodeId, reply: Value<'_>) -> Option<SlotsReply> {
-        slots_reply::read(reply, self.endpoint(node)?)
-    }
-
     /// Whether the client may use a map. Its sender may have joined another cluster, or may have got the address of a former
     /// primary. `has_others` says whether the client can still ask another primary.
-    pub(crate) fn believes(&self, node: NodeId, map: &SlotsReply, has_others: bool) -> bool {
+    pub(crate) fn believes(
+        &self,
+        node: NodeId,
+        is_seed: bool,
+        map: &SlotsReply,
+        has_others: bool,
+    ) -> bool {
         let known = self.ids.intersection(&map.ids).count();
-        let is_seed = self
-            .endpoint(node)
-            .is_some_and(|it| self.config.seeds.contains(it));
         // A single known id may be that of the sender, because a removed node keeps its id. So we need two, unless our map has at
         // most two ids.
         let is_familiar = known >= 2 || known * 2 >= self.ids.len();

@@ -8,6 +8,7 @@ use core::time::Duration;
 use bytes::BytesMut;
 
 use super::Session;
+use crate::cluster::endpoint::Endpoint;
 use crate::config::{Config, Credentials, NodeConfig, Timing};
 use crate::nodes::id::Conn;
 use crate::time::Instant;
@@ -49,6 +50,8 @@ pub(crate) enum NodeRequest {
 pub(crate) struct Link {
     /// The present connection, or the last one; `None` before the first one.
     pub(crate) conn: Option<Conn>,
+    /// The address of a node of a cluster. The adapter knows those of other nodes.
+    pub(crate) endpoint: Option<Endpoint>,
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
     /// Grants that wait for their replicas. The next answer to [`Replicas`](NodeRequest::Replicas) is for all of them.
@@ -115,11 +118,10 @@ pub(crate) enum LinkDuty<'a> {
 }
 
 impl Link {
-    pub(crate) fn new(
-        config: NodeConfig,
-        limits: quorlock_resp::DecodeLimits,
-        replication: Option<Replication>,
-    ) -> Self {
+    pub(crate) fn new(node: NodeConfig, endpoint: Option<Endpoint>, config: &Config) -> Self {
+        let replication = config.replication;
+        let mut session = Session::new(node, config.decode_limits()).waiting_for(replication);
+        session.needs.cluster = endpoint.is_some();
         let preceding = replication.and_then(Replication::preceding_wait);
         let waits = [
             (NodeRequest::Unchecked, preceding),
@@ -132,8 +134,9 @@ impl Link {
         });
         Self {
             conn: None,
+            endpoint,
             waits: waits.collect(),
-            session: Session::new(config, limits).waiting_for(replication),
+            session,
             replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
             probed: None,

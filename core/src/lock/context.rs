@@ -149,11 +149,6 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Adds a node of the cluster that was just found. `None` if the client already has [`MAX_NODES`](crate::MAX_NODES).
-    pub(crate) fn add_node(&mut self) -> Option<NodeId> {
-        self.nodes.add(&self.config)
-    }
-
     /// Removes a node that has no slots and no open commands. Its releases go to the nodes that now have the slots.
     pub(crate) fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(node);
