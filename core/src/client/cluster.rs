@@ -20,6 +20,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::wire::command::CommandId;
+use crate::wire::reply::CommandError;
 
 impl CoreClient {
     /// Connects to the seeds that are not in use yet. Returns all seeds for which the client has room.
@@ -70,7 +71,11 @@ impl CoreClient {
     pub(super) fn follow_redirects(&mut self, node: NodeId, redirects: Vec<(CommandId, Redirect)>) {
         for (command, Redirect { slot, to, asking }) in redirects {
             let Some(to) = self.find(to) else {
-                self.fail_unsent(node, command, Problem::TooManyPrimaries);
+                self.fail_command(
+                    node,
+                    command,
+                    CommandError::NotSent(Problem::TooManyPrimaries),
+                );
                 continue;
             };
             if asking {

@@ -1,6 +1,5 @@
 //! What nodes send: replies to commands of locks, maps of slots, messages.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use quorlock_resp::Value;
@@ -9,7 +8,7 @@ use super::{AFTER_MISS, CoreClient};
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::{self, SlotsReply};
-use crate::connection::health::{Link, LinkPhase, NodeRequest};
+use crate::connection::health::{Deferred, Link, LinkPhase, NodeRequest};
 use crate::connection::{Received, SessionError};
 use crate::lock::round::RoundAnswer;
 use crate::locks::Locks;
@@ -46,9 +45,7 @@ impl CoreClient {
             locks: &mut self.locks,
             endpoint: link.endpoint.as_ref(),
             replication: self.config.replication,
-            granted: &mut link.granted,
-            open_waits: &mut link.open_waits,
-            coalesced: &mut link.coalesced,
+            deferred: &mut link.deferred,
             few_counters_until: &mut self.few_counters_until,
             found: Found::default(),
         };
@@ -57,7 +54,7 @@ impl CoreClient {
             .receive(now, bytes, |received| reader.take(received));
         let found = reader.found;
         // this needs no new stall timer: that of the command before it is still running
-        if !link.granted.is_empty() && link.open_waits == 0 {
+        if !link.deferred.granted.is_empty() && link.deferred.open_waits == 0 {
             link.ask_for_replicas(now);
         }
         let recovered = link.has_recovered(now, &self.config.timing);
@@ -118,12 +115,7 @@ struct Reader<'a> {
     /// The address of the node, in a cluster.
     endpoint: Option<&'a Endpoint>,
     replication: Option<Replication>,
-    /// See [`Link::granted`].
-    granted: &'a mut VecDeque<(CommandId, Answer)>,
-    /// See [`Link::open_waits`].
-    open_waits: &'a mut u8,
-    /// See [`Link::coalesced`].
-    coalesced: &'a mut VecDeque<CommandId>,
+    deferred: &'a mut Deferred,
     /// See [`CoreClient::few_counters_until`].
     few_counters_until: &'a mut Instant,
     found: Found,
@@ -196,7 +188,7 @@ impl Reader<'_> {
                         | Answer::Extend(Ok(ExtendReply::Extended))
                         | Answer::HandOver(Ok((_, AcquireReply::Granted)))
                         | Answer::Repair(Ok(AcquireReply::Granted))),
-                    ) => self.granted.push_back((command, answer)),
+                    ) => self.deferred.granted.push_back((command, answer)),
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
                     None => {}
                 }
@@ -263,7 +255,11 @@ impl Reader<'_> {
         if self.locks.is_closed() {
             return;
         }
-        let (now, node, answered) = (self.now, self.node, count.min(self.coalesced.len()));
+        let (now, node, answered) = (
+            self.now,
+            self.node,
+            count.min(self.deferred.coalesced.len()),
+        );
         match (operation, value) {
             (Operation::RaiseCounter, Value::Integer(raised)) => {
                 // if a counter was not raised, the client asks by script for each lock
@@ -271,7 +267,7 @@ impl Reader<'_> {
                 if !has_raised_all && count > 1 {
                     *self.few_counters_until = now + AFTER_MISS;
                 }
-                for command in self.coalesced.drain(..answered) {
+                for command in self.deferred.coalesced.drain(..answered) {
                     let answer = RoundAnswer::RaiseCounter(Ok(has_raised_all));
                     self.locks.on_vote(node, command, answer);
                 }
@@ -279,14 +275,14 @@ impl Reader<'_> {
             (Operation::Release, Value::Integer(1)) => {
                 let cx = &mut self.locks.cx;
                 cx.nodes.note_error(node, None);
-                for command in self.coalesced.drain(..answered) {
+                for command in self.deferred.coalesced.drain(..answered) {
                     cx.on_release_answer(node, command.sender, Ok(ReleaseReply::Released));
                 }
                 self.locks.try_close();
             }
             (Operation::Release, Value::Array(codes)) if codes.len() == count => {
                 for code in codes {
-                    if let Some(command) = self.coalesced.pop_front()
+                    if let Some(command) = self.deferred.coalesced.pop_front()
                         && let Some(answer) = self.read(command, code, sent)
                     {
                         self.locks.handle_answer(now, node, command, answer);
@@ -303,7 +299,7 @@ impl Reader<'_> {
                 } else {
                     self.found.unexpected(operation)
                 };
-                for command in self.coalesced.drain(..answered) {
+                for command in self.deferred.coalesced.drain(..answered) {
                     self.locks.handle_answer(now, node, command, answer.clone());
                 }
             }
@@ -321,11 +317,11 @@ impl Reader<'_> {
 
     /// Completes the answers to all earlier grants with the number of replicas. Other answers were passed on before.
     fn count_replicas(&mut self, value: Value<'_>) {
-        *self.open_waits = self.open_waits.saturating_sub(1);
+        self.deferred.open_waits = self.deferred.open_waits.saturating_sub(1);
         let Some(replication) = self.replication else {
             return;
         };
-        for (command, answer) in self.granted.drain(..) {
+        for (command, answer) in self.deferred.granted.drain(..) {
             let operation = command.operation;
             let answer = if let Some(got) = replication.count(value) {
                 replication.judge(answer, got)

@@ -600,9 +600,10 @@ impl CoreClient {
         let request = NodeRequest::Coalesced(first.operation(), commands.len());
         for node in first.to {
             if let Err(problem) = self.transmit(node, first, request) {
-                ids().for_each(|id| self.fail_unsent(node, id, problem.clone()));
+                let error = CommandError::NotSent(problem);
+                ids().for_each(|id| self.fail_command(node, id, error.clone()));
             } else if let Some(link) = self.links.get_mut(node.index()) {
-                link.coalesced.extend(ids());
+                link.deferred.coalesced.extend(ids());
             }
         }
     }
@@ -624,7 +625,7 @@ impl CoreClient {
                 encoded_for = Some(options);
             }
             if let Err(problem) = self.transmit(node, command, request) {
-                self.fail_unsent(node, command.id, problem);
+                self.fail_command(node, command.id, CommandError::NotSent(problem));
             }
         }
     }
@@ -674,23 +675,16 @@ impl CoreClient {
         if command.asking {
             link.session.send(now, NodeRequest::Unchecked, ASKING);
         }
-        match operation {
-            Operation::Subscribe => link.session.send_subscribe(now, request, &self.scratch),
-            Operation::Unsubscribe => link.session.send_unsubscribe(now, &self.scratch),
-            Operation::Acquire
-            | Operation::Arm
-            | Operation::Clock
-            | Operation::RaiseCounter
-            | Operation::Extend
-            | Operation::HandOver
-            | Operation::Inspect
-            | Operation::Release
-            | Operation::Repair
-            | Operation::Set => link.session.send(now, request, &self.scratch),
+        if operation == Operation::Subscribe {
+            link.session.send_subscribe(now, request, &self.scratch);
+        } else if operation == Operation::Unsubscribe {
+            link.session.send_unsubscribe(now, &self.scratch);
+        } else {
+            link.session.send(now, request, &self.scratch);
         }
         // `WAITAOF` may block the connection for a second, so it is sent only after the node has granted something
         if replication.is_some_and(|it| it.is_for(operation) && !it.fsync)
-            && link.open_waits < OPEN_WAITS
+            && link.deferred.open_waits < OPEN_WAITS
         {
             link.ask_for_replicas(now);
         }
@@ -704,9 +698,9 @@ impl CoreClient {
         Ok(())
     }
 
-    /// The command was not sent to this node.
-    fn fail_unsent(&mut self, node: NodeId, id: CommandId, problem: Problem) {
-        let answer = Answer::none(id.operation, CommandError::NotSent(problem));
+    /// A command gets no reply from this node.
+    fn fail_command(&mut self, node: NodeId, id: CommandId, error: CommandError) {
+        let answer = Answer::none(id.operation, error);
         self.locks
             .handle_answer(self.locks.cx.now, node, id, answer);
     }
@@ -821,36 +815,31 @@ impl CoreClient {
             match request {
                 NodeRequest::Unchecked | NodeRequest::Login => {}
                 NodeRequest::Lock(command) | NodeRequest::Replicated(command) => {
-                    self.lose_command(node, command);
+                    self.fail_command(node, command, CommandError::ConnectionLost);
                 }
                 NodeRequest::Coalesced(_, count) => {
                     for _ in 0..count {
                         let link = self.links.get_mut(node.index());
-                        if let Some(command) = link.and_then(|link| link.coalesced.pop_front()) {
-                            self.lose_command(node, command);
+                        if let Some(command) =
+                            link.and_then(|link| link.deferred.coalesced.pop_front())
+                        {
+                            self.fail_command(node, command, CommandError::ConnectionLost);
                         }
                     }
                 }
                 // the grants that wait for this answer do not count
                 NodeRequest::Replicas => {
                     let granted = self.links.get_mut(node.index()).map(|link| {
-                        link.open_waits = 0;
-                        core::mem::take(&mut link.granted)
+                        link.deferred.open_waits = 0;
+                        core::mem::take(&mut link.deferred.granted)
                     });
                     for (command, _) in granted.into_iter().flatten() {
-                        self.lose_command(node, command);
+                        self.fail_command(node, command, CommandError::ConnectionLost);
                     }
                 }
                 NodeRequest::Slots => self.on_slots(node, SlotsReply::default()),
             }
         }
-    }
-
-    /// The connection ended before the answer to a command came.
-    fn lose_command(&mut self, node: NodeId, command: CommandId) {
-        let answer = Answer::none(command.operation, CommandError::ConnectionLost);
-        self.locks
-            .handle_answer(self.locks.cx.now, node, command, answer);
     }
 
     fn shut(&mut self) {

@@ -33,7 +33,7 @@ pub(crate) enum NodeRequest {
     Login,
     /// A command of a lock.
     Lock(CommandId),
-    /// One command that was sent for this many commands; see [`Link::coalesced`].
+    /// One command that was sent for this many commands; see [`Deferred::coalesced`].
     Coalesced(Operation, usize),
     /// `WAIT` or `WAITAOF`, which counts the replicas that have all earlier [`Replicated`](Self::Replicated) commands.
     Replicas,
@@ -54,12 +54,7 @@ pub(crate) struct Link {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
-    /// Grants that wait for their replicas. The next answer to [`Replicas`](NodeRequest::Replicas) is for all of them.
-    pub(crate) granted: VecDeque<(CommandId, Answer)>,
-    /// How many [`Replicas`](NodeRequest::Replicas) have no answer yet.
-    pub(crate) open_waits: u8,
-    /// Commands that were sent as one. The next answers to [`Coalesced`](NodeRequest::Coalesced) are for them, in this order.
-    pub(crate) coalesced: VecDeque<CommandId>,
+    pub(crate) deferred: Deferred,
     /// Credentials that were set while the handshake was open. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
@@ -82,6 +77,17 @@ pub(crate) struct Link {
     probe_at: Instant,
     /// When the server last answered on a second connection.
     probed: Option<Instant>,
+}
+
+/// Commands that get their answers from the reply to another command.
+#[derive(Debug, Default)]
+pub(crate) struct Deferred {
+    /// Grants that wait for their replicas. The next answer to [`Replicas`](NodeRequest::Replicas) is for all of them.
+    pub(crate) granted: VecDeque<(CommandId, Answer)>,
+    /// How many [`Replicas`](NodeRequest::Replicas) have no answer yet.
+    pub(crate) open_waits: u8,
+    /// Commands that were sent as one. The next answers to [`Coalesced`](NodeRequest::Coalesced) are for them, in this order.
+    pub(crate) coalesced: VecDeque<CommandId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,9 +148,7 @@ impl Link {
             probed: None,
             counted: 0,
             phase: LinkPhase::Waiting,
-            granted: VecDeque::new(),
-            open_waits: 0,
-            coalesced: VecDeque::new(),
+            deferred: Deferred::default(),
             next_login: None,
             credentials_change: false,
             last_accepted: None,
@@ -156,7 +160,7 @@ impl Link {
 
     /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
     pub(crate) fn ask_for_replicas(&mut self, now: Instant) {
-        self.open_waits += 1;
+        self.deferred.open_waits += 1;
         for (request, command) in &self.waits {
             self.session.send(now, *request, command);
         }
@@ -309,7 +313,7 @@ impl Link {
 
     /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given.
     fn stall_after(&self, timing: &Timing) -> Duration {
-        if self.open_waits > 0 {
+        if self.deferred.open_waits > 0 {
             timing.stall_after.max(self.replicas_take)
         } else {
             timing.stall_after
