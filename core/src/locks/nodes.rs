@@ -28,17 +28,18 @@ const MOST_LISTENERS: usize = 64;
 impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
     /// [`CommandError::ConnectionLost`](crate::CommandError) for each open command of its old connection.
-    pub fn handle_node(&mut self, now: Instant, node: NodeId, state: NodeState) {
+    pub fn handle_node(&mut self, now: Instant, node: NodeId, mut state: NodeState) {
         let now = self.advance(now);
         if !self.cx.nodes.members.contains(node) || self.is_closed() {
             return;
         }
         let before = self.cx.nodes.problem(node, now);
         let is_cluster = self.cx.topology.is_cluster();
-        let state = self
-            .cx
-            .nodes
-            .refuse_second_vote(now, &self.cx.config, state, node, is_cluster);
+        if let NodeState::Ready(info) = &state
+            && let Some(problem) = self.cx.nodes.second_vote(now, &self.cx.config, node, info)
+        {
+            state = NodeState::Down(problem);
+        }
         let is_new = self.cx.nodes.set_state(now, node, state);
         let mut warning = None;
         if is_new {

@@ -7,7 +7,6 @@ pub(crate) mod quarantine;
 pub(crate) mod server_info;
 mod trust;
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -69,7 +68,7 @@ enum Trust {
 }
 
 /// The states of all nodes, as sets and one by one.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Nodes {
     /// All nodes of this client.
     pub(crate) members: NodeSet,
@@ -99,8 +98,6 @@ pub(crate) struct Nodes {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct NodeEntry {
-    /// The name from the configuration; empty in a cluster.
-    name: Arc<str>,
     /// Why the connection does not accept commands, if it does not.
     problem: Option<Problem>,
     trust: Trust,
@@ -135,12 +132,11 @@ struct NodeEntry {
 
 impl NodeEntry {
     /// A node that is being connected.
-    const fn new(name: Arc<str>, options: NodeOptions) -> Self {
+    const fn new(config: &Config) -> Self {
         Self {
-            name,
             problem: Some(Problem::Connecting),
             trust: Trust::Trusted,
-            options,
+            options: NodeOptions::new(config),
             info: None,
             last_error: None,
             refusal: None,
@@ -159,23 +155,12 @@ impl NodeEntry {
 
 impl Nodes {
     pub(crate) fn new(config: &Config) -> Self {
-        let count = config.nodes.len();
-        let options = NodeOptions::new(config);
-        let names = config.nodes.iter().map(|node| node.name.as_str().into());
+        let all = NodeSet::first(config.nodes.len());
         Self {
-            members: NodeSet::first(count),
-            connected: NodeSet::EMPTY,
-            responsive: NodeSet::EMPTY,
-            granting: NodeSet::EMPTY,
-            scriptless: NodeSet::EMPTY,
-            can_push: NodeSet::EMPTY,
-            awaited: NodeSet::first(count),
-            late: NodeSet::EMPTY,
-            missed_round: NodeSet::EMPTY,
-            missed_round_at: Instant::ORIGIN,
-            refusing: NodeSet::EMPTY,
-            entries: names.map(|name| NodeEntry::new(name, options)).collect(),
-            timers: Timers::default(),
+            members: all,
+            awaited: all,
+            entries: all.iter().map(|_| NodeEntry::new(config)).collect(),
+            ..Self::default()
         }
     }
 
@@ -183,7 +168,7 @@ impl Nodes {
     pub(crate) fn add(&mut self, config: &Config) -> Option<NodeId> {
         let free = NodeSet::first(MAX_NODES).difference(self.members);
         let node = free.iter().next()?;
-        let new = NodeEntry::new("".into(), NodeOptions::new(config));
+        let new = NodeEntry::new(config);
         match self.entries.get_mut(node.index()) {
             Some(entry) => *entry = new,
             None => self.entries.push(new),
@@ -472,47 +457,24 @@ impl Nodes {
         }
     }
 
-    /// Refuses a new connection to a server that is already connected as another node: the server would vote twice, also on
-    /// renewals. In a cluster each key has only one voter.
-    pub(crate) fn refuse_second_vote(
+    /// The problem if a new connection leads to the server of another node: that server would vote twice, also on renewals. This
+    /// includes nodes that have disconnected lately, because their votes may still count.
+    pub(crate) fn second_vote(
         &self,
         now: Instant,
         config: &Config,
-        state: NodeState,
         node: NodeId,
-        is_cluster: bool,
-    ) -> NodeState {
-        if let NodeState::Ready(info) = &state
-            && let Some(incarnation) = info.run_id
-            && !is_cluster
-            && !self.connected.contains(node)
-        {
-            let recently = config.max_ttl.as_duration();
-            if let Some(problem) = self.same_server(now, node, incarnation, recently) {
-                return NodeState::Down(problem);
-            }
-        }
-        state
-    }
-
-    /// The problem if another node has the same run id. Includes nodes that disconnected within `recently`, because their votes may
-    /// still count.
-    fn same_server(
-        &self,
-        now: Instant,
-        node: NodeId,
-        incarnation: RunId,
-        recently: Duration,
+        info: &ServerInfo,
     ) -> Option<Problem> {
-        let others = self.members.difference(node.into());
-        let mut others = others
-            .iter()
-            .filter_map(|other| self.entries.get(other.index()));
-        let was_connected = |it: &NodeEntry| {
-            it.info.is_some() || it.ended.is_some_and(|ended| ended + recently > now)
-        };
-        let same = others.find(|it| it.incarnation == Some(incarnation) && was_connected(it))?;
-        let name = (&*same.name).into();
+        let run_id = info.run_id.filter(|_| !self.connected.contains(node))?;
+        let is_recent = |ended| ended + config.max_ttl.as_duration() > now;
+        let has_voted = |it: &NodeEntry| it.info.is_some() || it.ended.is_some_and(is_recent);
+        // `config.nodes` is empty in a cluster, where each key has only one voter
+        let mut all = self.entries.iter().zip(&config.nodes).enumerate();
+        let (_, (same, other)) = all.find(|(index, (it, _))| {
+            *index != node.index() && it.incarnation == Some(run_id) && has_voted(it)
+        })?;
+        let name = other.name.as_str().into();
         Some(match same.info {
             Some(_) => Problem::SameServer(name),
             None => Problem::AddressChanged(name),
