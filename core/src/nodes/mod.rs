@@ -13,7 +13,7 @@ use core::time::Duration;
 use clock::{ServerClock, lower_median};
 use id::{MAX_NODES, NodeId, NodeSet};
 use problem::Problem;
-use quarantine::{Quarantine, QuarantineCause};
+use quarantine::{QuarantineCause, QuarantineTerm};
 use server_info::{RunId, ServerInfo};
 
 use crate::config::Config;
@@ -55,12 +55,7 @@ enum Trust {
     /// The client has asked whether the node is armed.
     Arming,
     /// The node may have lost keys, and does not vote for some time.
-    Quarantined {
-        /// The cause, as it was at `since`.
-        cause: QuarantineCause,
-        since: Instant,
-        until: Instant,
-    },
+    Quarantined(QuarantineTerm),
     /// The node does not vote, for a reason other than lost keys.
     Excluded(Problem),
     /// The node votes for new locks.
@@ -122,9 +117,8 @@ struct NodeEntry {
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
     is_skewed: bool,
-    /// A quarantine that arming does not end: its cause, start and end. Either the node's clock is wrong, or another server was at
-    /// its address before.
-    forced_quarantine: Option<(QuarantineCause, Instant, Instant)>,
+    /// A quarantine that arming does not end. Either the node's clock is wrong, or another server was at its address before.
+    forced_quarantine: Option<QuarantineTerm>,
     /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
     /// bring back the keys that have expired.
     suspect: Option<ServerClock>,
@@ -205,14 +199,7 @@ impl Nodes {
         }
         match &entry.trust {
             Trust::Arming => Some(Problem::Connecting),
-            Trust::Quarantined {
-                cause,
-                since,
-                until,
-            } => Some(Problem::Quarantined(Quarantine {
-                cause: cause.after(now.duration_since(*since)),
-                left: until.duration_since(now),
-            })),
+            Trust::Quarantined(term) => Some(Problem::Quarantined(term.at(now))),
             Trust::Excluded(problem) => Some(problem.clone()),
             Trust::Trusted => None,
         }
@@ -441,19 +428,13 @@ impl Nodes {
         self.clock(node).filter(|_| is_at_risk)
     }
 
-    fn force_quarantine(
-        &mut self,
-        now: Instant,
-        node: NodeId,
-        cause: QuarantineCause,
-        left: Duration,
-    ) {
+    fn force_quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             // the clocks of other nodes can end this quarantine early, unless it has a second cause
-            let is_refutable = matches!(cause, QuarantineCause::ClockApart(_))
+            let is_refutable = matches!(term.cause, QuarantineCause::ClockApart(_))
                 && entry.forced_quarantine.is_none();
             entry.suspect = entry.clock.filter(|_| is_refutable);
-            entry.forced_quarantine = Some((cause, now, now + left));
+            entry.forced_quarantine = Some(term);
         }
     }
 

@@ -8,7 +8,7 @@
 use core::fmt;
 use core::time::Duration;
 
-use crate::time::{Drift, Ttl};
+use crate::time::{Drift, Instant, Ttl};
 
 /// How a client notices nodes that have lost their keys. All clients must use the same check, and the same
 /// [`Config::max_ttl`](crate::Config::max_ttl).
@@ -45,11 +45,39 @@ pub enum QuarantineCause {
 
 impl QuarantineCause {
     /// The same cause, this much later.
-    pub(crate) const fn after(self, span: Duration) -> Self {
+    const fn after(self, span: Duration) -> Self {
         match self {
             Self::ClockApart(_) | Self::ClockJumped(_) | Self::NotArmed => self,
             Self::Replaced(ago) => Self::Replaced(ago.saturating_add(span)),
             Self::Restarted(ago) => Self::Restarted(ago.saturating_add(span)),
+        }
+    }
+}
+
+/// A quarantine with its start and its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct QuarantineTerm {
+    /// The cause, as it was at `since`.
+    pub(super) cause: QuarantineCause,
+    since: Instant,
+    pub(super) until: Instant,
+}
+
+impl QuarantineTerm {
+    pub(super) fn new(since: Instant, cause: QuarantineCause, span: Duration) -> Self {
+        let until = since + span;
+        Self {
+            cause,
+            since,
+            until,
+        }
+    }
+
+    /// The quarantine as callers see it at this time.
+    pub(super) fn at(self, now: Instant) -> Quarantine {
+        Quarantine {
+            cause: self.cause.after(now.duration_since(self.since)),
+            left: self.until.duration_since(now),
         }
     }
 }

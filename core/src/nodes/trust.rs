@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::clock::ServerClock;
 use super::id::{NodeId, NodeSet};
 use super::problem::Problem;
-use super::quarantine::{ARMED_KEY, QuarantineCause, RestartCheck, young_for};
+use super::quarantine::{ARMED_KEY, QuarantineCause, QuarantineTerm, RestartCheck, young_for};
 use super::server_info::{ClockSample, ServerInfo};
 use super::{Nodes, Trust, put};
 use crate::config::Config;
@@ -65,7 +65,7 @@ impl Nodes {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
             // clients may have used that server until now.
             let cause = QuarantineCause::Replaced(now.duration_since(ended));
-            self.force_quarantine(now, node, cause, longest_lease(config));
+            self.force_quarantine(node, longest_term(now, config, cause));
         }
         self.timers.set(node.index(), Instant::NEVER);
         if let Some(sample) = info.clock {
@@ -93,10 +93,8 @@ impl Nodes {
         }
         let most = config.max_ttl.as_duration() / 4;
         for node in self.take_refuted(most) {
-            if let Some(Trust::Quarantined {
-                cause: QuarantineCause::ClockApart(_),
-                ..
-            }) = self.trust(node)
+            if let Some(Trust::Quarantined(term)) = self.trust(node)
+                && let QuarantineCause::ClockApart(_) = term.cause
                 && let Some(mut info) = self.info(node).cloned()
             {
                 if let (Some(uptime), Some(sample)) = (&mut info.uptime, info.clock) {
@@ -110,7 +108,8 @@ impl Nodes {
             }
         }
         for (node, by) in self.take_skewed(most) {
-            self.quarantine_by_clock(now, config, node, QuarantineCause::ClockApart(by));
+            let term = longest_term(now, config, QuarantineCause::ClockApart(by));
+            self.quarantine_by_clock(node, term);
             changed.insert(node);
         }
         changed
@@ -132,7 +131,8 @@ impl Nodes {
                 if left.is_zero() {
                     self.trust_again(now, node);
                 } else {
-                    self.quarantine(now, node, QuarantineCause::Restarted(uptime), left);
+                    let cause = QuarantineCause::Restarted(uptime);
+                    self.quarantine(node, QuarantineTerm::new(now, cause, left));
                 }
             }
             (RestartCheck::Strict, _, Some(_)) => self.ask_to_arm(node, false, commands),
@@ -162,7 +162,8 @@ impl Nodes {
         };
         match clock.follow(sample, config.drift) {
             Some(by) if config.restart_check != RestartCheck::Off => {
-                self.quarantine_by_clock(now, config, node, QuarantineCause::ClockJumped(by));
+                let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
+                self.quarantine_by_clock(node, term);
                 true
             }
             Some(_) | None => false,
@@ -204,7 +205,8 @@ impl Nodes {
             }
             Ok(ArmReply::Quarantined(left)) => {
                 let left = left + config.drift.over(left);
-                self.quarantine(now, node, QuarantineCause::NotArmed, left);
+                let cause = QuarantineCause::NotArmed;
+                self.quarantine(node, QuarantineTerm::new(now, cause, left));
             }
             // the end of the connection is handled elsewhere
             Err(CommandError::ConnectionLost) => return false,
@@ -247,11 +249,8 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return;
         };
-        if let Some((cause, since, until)) =
-            entry.forced_quarantine.filter(|(_, _, until)| *until > now)
-        {
-            let cause = cause.after(now.duration_since(since));
-            self.quarantine(now, node, cause, until.duration_since(now));
+        if let Some(term) = entry.forced_quarantine.filter(|it| it.until > now) {
+            self.quarantine(node, term);
         } else {
             (entry.forced_quarantine, entry.suspect) = (None, None);
             self.set_trust(node, Trust::Trusted);
@@ -259,35 +258,21 @@ impl Nodes {
     }
 
     /// Keeps a node from voting because its clock is wrong, even if it is armed.
-    fn quarantine_by_clock(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        node: NodeId,
-        cause: QuarantineCause,
-    ) {
-        let left = longest_lease(config);
-        self.force_quarantine(now, node, cause, left);
-        self.quarantine(now, node, cause, left);
+    fn quarantine_by_clock(&mut self, node: NodeId, term: QuarantineTerm) {
+        self.force_quarantine(node, term);
+        self.quarantine(node, term);
     }
 
-    /// Keeps a node from voting for this long, or for longer if it is already in quarantine.
-    fn quarantine(&mut self, now: Instant, node: NodeId, cause: QuarantineCause, left: Duration) {
-        let until = now + left;
+    /// Keeps a node from voting for this term, or for longer if it is already in quarantine.
+    fn quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
         match self.trust(node) {
-            Some(Trust::Quarantined { until: known, .. }) if *known >= until => return,
-            Some(Trust::Excluded(_)) => return,
-            _ => {}
+            Some(Trust::Quarantined(known)) if known.until >= term.until => {}
+            Some(Trust::Excluded(_)) => {}
+            _ => {
+                self.set_trust(node, Trust::Quarantined(term));
+                self.timers.set(node.index(), term.until);
+            }
         }
-        self.set_trust(
-            node,
-            Trust::Quarantined {
-                cause,
-                since: now,
-                until,
-            },
-        );
-        self.timers.set(node.index(), until);
     }
 
     fn exclude(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
@@ -309,7 +294,7 @@ fn missing_right(config: &Config, info: &ServerInfo) -> Option<Problem> {
     }
 }
 
-/// How long a lease can last that is granted now.
-fn longest_lease(config: &Config) -> Duration {
-    config.drift.longest(config.max_ttl)
+/// A quarantine that outlasts each lease that was granted until now.
+fn longest_term(now: Instant, config: &Config, cause: QuarantineCause) -> QuarantineTerm {
+    QuarantineTerm::new(now, cause, config.drift.longest(config.max_ttl))
 }
