@@ -90,7 +90,7 @@ impl Context {
                 None => Topology::Whole(Group::new(NodeSet::first(config.nodes.len()), needed)),
             },
             random: Random::new(config.seed),
-            releases: Slab::new(),
+            releases: Slab::default(),
             last_release: None,
             renewals: Renewals::default(),
             busy: NodeSet::EMPTY,

@@ -572,7 +572,7 @@ mod tests {
         release.pending = asked;
         release.unsent = NodeSet::EMPTY;
         release.report_to = Some(ReportTo {
-            lock: LockId(Slab::new().insert(|_| ())),
+            lock: LockId(Slab::default().insert(|_| ())),
             user_data: 7,
             had_lost,
             report_by: report_by(),

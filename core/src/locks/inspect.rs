@@ -22,7 +22,7 @@ const LATE: Duration = Duration::from_millis(200);
 const DISTANT: Duration = Duration::from_millis(800);
 
 /// The inspections that some nodes have not answered yet.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
     open: Slab<Inspection>,
 }
@@ -39,10 +39,6 @@ struct Inspection {
 }
 
 impl Inspections {
-    pub(super) fn new() -> Self {
-        Self { open: Slab::new() }
-    }
-
     pub(super) fn len(&self) -> usize {
         self.open.len()
     }

@@ -48,7 +48,7 @@ pub(super) struct KeyQueue {
 }
 
 /// The queues of all keys.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct KeyQueues {
     /// The timer of a queue ends its subscription when no lock needs it any more.
     pub(super) queues: Slab<KeyQueue>,
@@ -133,17 +133,6 @@ impl KeyQueue {
 }
 
 impl KeyQueues {
-    pub(super) fn new() -> Self {
-        Self {
-            queues: Slab::new(),
-            by_key: BTreeMap::new(),
-            order: 0,
-            subscribed: 0,
-            refusing: NodeSet::EMPTY,
-            ask_refusing_at: Instant::ORIGIN,
-        }
-    }
-
     pub(super) fn get(&self, queue: Id) -> Option<&KeyQueue> {
         self.queues.get(queue)
     }
@@ -271,9 +260,9 @@ mod tests {
 
     #[test]
     fn a_queue_is_needed_until_no_lock_wants_its_key() {
-        let mut queues = KeyQueues::new();
-        let queue = queues.find_or_add(&mut Table::new(), &Bytes::from_static(b"key"));
-        let lock = Slab::new().insert(|_| 'a');
+        let mut queues = KeyQueues::default();
+        let queue = queues.find_or_add(&mut Table::default(), &Bytes::from_static(b"key"));
+        let lock = Slab::default().insert(|_| 'a');
         let position = queues.push(queue, lock);
         let mut is_empty = |change: &dyn Fn(&mut KeyQueue)| {
             queues.get_mut(queue).map(|queue| {
@@ -297,9 +286,9 @@ mod tests {
 
     #[test]
     fn subscribed_queues_are_counted() {
-        let mut queues = KeyQueues::new();
+        let mut queues = KeyQueues::default();
         let [a, b] = [&b"a"[..], b"b"]
-            .map(|key| queues.find_or_add(&mut Table::new(), &Bytes::from_static(key)));
+            .map(|key| queues.find_or_add(&mut Table::default(), &Bytes::from_static(key)));
         let changes = [(a, true), (a, true), (b, true), (a, false), (a, false)];
         let counts = changes.map(|(queue, is_subscribed)| {
             queues.set_subscribed(queue, is_subscribed);
@@ -310,16 +299,16 @@ mod tests {
 
     #[test]
     fn locks_get_to_the_front_in_the_order_in_which_they_came() {
-        let mut queues = KeyQueues::new();
-        let queue = queues.find_or_add(&mut Table::new(), &Bytes::from_static(b"key"));
-        let mut locks = Slab::new();
+        let mut queues = KeyQueues::default();
+        let queue = queues.find_or_add(&mut Table::default(), &Bytes::from_static(b"key"));
+        let mut locks = Slab::default();
         let [a, b, c] = ['a', 'b', 'c'].map(|name| locks.insert(|_| name));
         queues.push(queue, b);
         let second = queues.push(queue, a);
         queues.push(queue, c);
         let order = queues.get_mut(queue).map(|queue| {
             queue.remove(second);
-            [(); 3].map(|()| queue.advance(&mut Table::new()))
+            [(); 3].map(|()| queue.advance(&mut Table::default()))
         });
         assert_eq!(order, Some([Some(b), Some(c), None]));
     }

@@ -126,10 +126,10 @@ impl Locks {
     pub fn new(config: impl Into<Arc<Config>>, now: Instant) -> Result<Self, ConfigError> {
         Ok(Self {
             cx: Context::new(config.into(), now)?,
-            table: Table::new(),
-            queues: KeyQueues::new(),
+            table: Table::default(),
+            queues: KeyQueues::default(),
             latches: Latches::default(),
-            inspections: Inspections::new(),
+            inspections: Inspections::default(),
             closing: Closing::No,
         })
     }
@@ -731,9 +731,9 @@ impl Locks {
         let unconfirmed = unconfirmed.fold(given_up, NodeSet::union);
         self.cx.report_all_releases();
         // nothing is sent any more, so keys that are left stay until they expire
-        self.cx.releases = Slab::new();
+        self.cx.releases = Slab::default();
         self.cx.nodes.timers = Timers::default();
-        self.queues = KeyQueues::new();
+        self.queues = KeyQueues::default();
         self.inspections.close(&mut self.cx);
         self.cx.emit(Event::Closed(Closed { unconfirmed }));
     }

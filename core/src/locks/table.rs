@@ -14,7 +14,7 @@ use crate::request::AcquireRequest;
 use crate::util::slab::{Id, Slab};
 
 /// All locks of a client, with a timer for each.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Table {
     pub(super) entries: Slab<TableEntry>,
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
@@ -93,14 +93,6 @@ impl<'a> LockView<'a> {
 }
 
 impl Table {
-    pub(super) fn new() -> Self {
-        Self {
-            entries: Slab::new(),
-            acquisitions: Slab::new(),
-            alone: BTreeMap::new(),
-        }
-    }
-
     /// Adds a lock. Also returns whether it can do without a key queue: it has one key, this key has no queue, and the checksum
     /// of the key is not in use.
     pub(super) fn insert(

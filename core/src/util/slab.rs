@@ -57,15 +57,17 @@ struct SlabEntry<T> {
     value: Option<T>,
 }
 
-impl<T> Slab<T> {
-    pub(crate) fn new() -> Self {
+impl<T> Default for Slab<T> {
+    fn default() -> Self {
         Self {
             entries: Vec::new(),
             free: Vec::new(),
             timers: Timers::default(),
         }
     }
+}
 
+impl<T> Slab<T> {
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
@@ -172,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_name_is_never_reused() {
-        let mut slab = Slab::new();
+        let mut slab = Slab::default();
         let first = slab.insert(|_| 'a');
         slab.remove(first);
         let second = slab.insert(|_| 'b');
