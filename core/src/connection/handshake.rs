@@ -19,7 +19,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::BytesMut;
-use quorlock_resp::{Value, encode};
+use quorlock_resp::{DecodeError, Value, encode};
 
 use super::other_server::OtherServer;
 use crate::cluster::slots_reply;
@@ -52,15 +52,27 @@ pub(crate) enum HandshakeStep {
     Time,
 }
 
-/// What to do after an answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HandshakeProgress {
-    /// The server evicts keys by this policy.
+/// Why a connection must be closed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SessionError {
+    /// The server has sent bytes that are not RESP, or a reply over a limit.
+    #[error("the server sent something that is not RESP: {0}")]
+    Decode(#[from] DecodeError),
+    /// The server evicts keys when its memory is full, by this policy.
+    #[error(
+        "the server evicts keys (maxmemory-policy {0}): set the policy noeviction, or accept eviction for this node"
+    )]
     Evicts(Box<str>),
-    Failed(ServerError),
-    OtherServer(OtherServer),
-    Ready,
-    Waiting,
+    /// The server has refused the handshake.
+    #[error("the server refuses the connection: {0}")]
+    Refused(ServerError),
+    /// It is another kind of server.
+    #[error(transparent)]
+    OtherServer(#[from] OtherServer),
+    /// The server has sent a reply without a command.
+    #[error("the server sent a reply that does not belong to any command")]
+    Unasked,
 }
 
 /// The id of a connection on its server, and the incarnation of that server.
@@ -93,8 +105,6 @@ pub(crate) struct Handshake {
     needs: Needs,
     /// The commands that are not answered yet.
     steps: VecDeque<HandshakeStep>,
-    /// How many of them were written since the session last asked.
-    new: usize,
 }
 
 impl Handshake {
@@ -121,7 +131,6 @@ impl Handshake {
             previous,
             needs,
             steps: VecDeque::from([HandshakeStep::Hello]),
-            new: 0,
         }
     }
 
@@ -130,29 +139,30 @@ impl Handshake {
         self.steps.front() == Some(&HandshakeStep::Hello)
     }
 
-    /// How many commands were written since the last call.
-    pub(crate) const fn take_new_questions(&mut self) -> usize {
-        core::mem::replace(&mut self.new, 0)
+    /// The number of commands that are not answered yet.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.steps.len()
     }
 
-    /// Handles the reply to the oldest open command.
+    /// Handles the reply to the oldest open command. Returns true if the handshake is complete.
     pub(crate) fn handle_reply(
         &mut self,
-        (sent, now): (Instant, Instant),
+        sent: Instant,
+        now: Instant,
         reply: Value<'_>,
         config: &NodeConfig,
         out: &mut BytesMut,
-    ) -> HandshakeProgress {
+    ) -> Result<bool, SessionError> {
         let step = self.steps.pop_front().unwrap_or(HandshakeStep::Optional);
         let info = text(reply);
         let error = reply.as_error().map(ServerError::new);
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
-            (_, Some(error)) if error.is_outage() => return HandshakeProgress::Failed(error),
+            (_, Some(error)) if error.is_outage() => return Err(SessionError::Refused(error)),
             (HandshakeStep::Hello, None)
                 if field(reply, b"mode").map(text) == Some(b"sentinel") =>
             {
-                return HandshakeProgress::OtherServer(OtherServer::Sentinel);
+                return Err(OtherServer::Sentinel.into());
             }
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
@@ -171,7 +181,7 @@ impl Handshake {
             (HandshakeStep::ClientId, None) => self.identity.client_id = integer(reply),
             (HandshakeStep::InfoMemory, None) if !config.accept_eviction => {
                 if let Some(policy) = eviction(info) {
-                    return HandshakeProgress::Evicts(printable(policy));
+                    return Err(SessionError::Evicts(printable(policy)));
                 }
             }
             (HandshakeStep::InfoServer, None) => {
@@ -188,7 +198,7 @@ impl Handshake {
             (HandshakeStep::RaiseScore, error)
                 if self.is_replica && (error.is_none() || !self.needs.cluster) =>
             {
-                return HandshakeProgress::OtherServer(OtherServer::Replica);
+                return Err(OtherServer::Replica.into());
             }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
             (HandshakeStep::RaiseScore, Some(error)) if error.code() == "NOPERM" => {
@@ -202,16 +212,14 @@ impl Handshake {
                 self.info.cannot_wait = Some(error);
             }
             (HandshakeStep::Auth | HandshakeStep::Hello | HandshakeStep::Select, Some(error)) => {
-                return HandshakeProgress::Failed(error);
+                return Err(SessionError::Refused(error));
             }
             // the server wants a login, but there are no credentials
             (_, Some(error)) if error.code() == "NOAUTH" => {
-                return HandshakeProgress::Failed(error);
+                return Err(SessionError::Refused(error));
             }
             (HandshakeStep::Slots, Some(error)) if !self.info.in_cluster => {
-                return HandshakeProgress::OtherServer(OtherServer::NoCluster(
-                    error.message().into(),
-                ));
+                return Err(OtherServer::NoCluster(error.message().into()).into());
             }
             (HandshakeStep::InfoServer, Some(error)) => self.info.cannot_read_info = Some(error),
             (
@@ -230,13 +238,12 @@ impl Handshake {
             ) => {}
         }
         if !self.steps.is_empty() || (step != HandshakeStep::KillOld && self.kill_old(out)) {
-            HandshakeProgress::Waiting
-        } else {
-            // the next connection needs both ids to end this one
-            let Identity { client_id, run_id } = self.identity;
-            self.info.can_kill &= client_id.is_some() && run_id.is_some();
-            HandshakeProgress::Ready
+            return Ok(false);
         }
+        // the next connection needs both ids to end this one
+        let Identity { client_id, run_id } = self.identity;
+        self.info.can_kill &= client_id.is_some() && run_id.is_some();
+        Ok(true)
     }
 
     /// Logs in by `AUTH`, for a server without RESP3. Then does what `HELLO` would have done.
@@ -244,7 +251,7 @@ impl Handshake {
         match &config.credentials {
             Some(credentials) => {
                 credentials.encode(out);
-                self.expect(HandshakeStep::Auth);
+                self.steps.push_back(HandshakeStep::Auth);
             }
             None => self.send_setup(config, false, out),
         }
@@ -310,12 +317,7 @@ impl Handshake {
 
     fn ask(&mut self, out: &mut BytesMut, step: HandshakeStep, command: &[&[u8]]) {
         encode::command(out, command);
-        self.expect(step);
-    }
-
-    fn expect(&mut self, step: HandshakeStep) {
         self.steps.push_back(step);
-        self.new += 1;
     }
 }
 

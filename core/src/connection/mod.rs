@@ -12,16 +12,16 @@ use alloc::collections::VecDeque;
 use core::fmt;
 
 use bytes::{Buf, BytesMut};
-use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Decoder, Value};
+use quorlock_resp::{DecodeErrorKind, DecodeLimits, Decoder, Value};
 
-use handshake::{Handshake, HandshakeProgress, Identity, Needs};
+pub use handshake::SessionError;
+use handshake::{Handshake, Identity, Needs};
 use other_server::OtherServer;
 
 use crate::config::{Credentials, NodeConfig};
 use crate::nodes::server_info::ServerInfo;
 use crate::time::Instant;
 use crate::wire::replication::Replication;
-use crate::wire::server_error::ServerError;
 
 /// Marks the end of the answer to an unsubscribe. If a slot has just left, the server sends the push of `SUNSUBSCRIBE` unasked,
 /// and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
@@ -81,29 +81,6 @@ pub enum Received<'a, T> {
     Ready,
     /// The tag of a command, its reply, and when the command was sent.
     Reply(T, Value<'a>, Instant),
-}
-
-/// Why a connection must be closed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SessionError {
-    /// The server has sent bytes that are not RESP, or a reply over a limit.
-    #[error("the server sent something that is not RESP: {0}")]
-    Decode(#[from] DecodeError),
-    /// The server evicts keys when its memory is full, by this policy.
-    #[error(
-        "the server evicts keys (maxmemory-policy {0}): set the policy noeviction, or accept eviction for this node"
-    )]
-    Evicts(Box<str>),
-    /// The server has refused the handshake.
-    #[error("the server refuses the connection: {0}")]
-    Refused(ServerError),
-    /// It is another kind of server.
-    #[error(transparent)]
-    OtherServer(#[from] OtherServer),
-    /// The server has sent a reply without a command.
-    #[error("the server sent a reply that does not belong to any command")]
-    Unasked,
 }
 
 impl<T> Session<T> {
@@ -269,19 +246,18 @@ impl<T> Session<T> {
                 break Err(SessionError::Unasked);
             };
             let (config, out) = (&self.config, &mut self.out);
-            let progress = handshake.handle_reply((sent, now), reply.value(), config, out);
-            let asked = handshake.take_new_questions();
+            let progress = handshake.handle_reply(sent, now, reply.value(), config, out);
+            // during the handshake, the queue has no other commands
+            let asked = handshake.in_flight().saturating_sub(self.queue.len());
             self.unwritten += asked;
             self.queue.extend((0..asked).map(|_| Expected {
                 sent: now,
                 question: Question::Handshake,
             }));
             match progress {
-                HandshakeProgress::Waiting => {}
-                HandshakeProgress::Evicts(policy) => break Err(SessionError::Evicts(policy)),
-                HandshakeProgress::Failed(error) => break Err(SessionError::Refused(error)),
-                HandshakeProgress::OtherServer(server) => break Err(server.into()),
-                HandshakeProgress::Ready => {
+                Err(error) => break Err(error),
+                Ok(false) => {}
+                Ok(true) => {
                     self.identity = handshake.identity;
                     self.info = core::mem::take(&mut handshake.info);
                     self.handshake = None;
