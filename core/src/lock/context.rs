@@ -69,7 +69,7 @@ pub(crate) struct Context {
 }
 
 /// The validity of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Validity {
     pub(crate) until: Instant,
     /// When the holder is told, shortly before the end.

@@ -44,9 +44,7 @@ pub(crate) struct Lease {
     window: AcquireWindow,
     /// The attempt that has won. Late answers to it still show which nodes have the key.
     won_in: u32,
-    valid_until: Instant,
-    /// When the holder is told that the lock is lost, shortly before the end of validity.
-    lost_at: Instant,
+    validity: Validity,
     /// The length that the client last asked the nodes for.
     ttl: Ttl,
     /// Nodes that may have our key.
@@ -152,15 +150,6 @@ struct Renewal {
     asked_later: NodeSet,
 }
 
-/// What a node answers to a renewal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RenewalVote {
-    Failed,
-    HeldByOther,
-    Missing,
-    Renewed,
-}
-
 impl Renewal {
     /// A renewal that asks the `connected` nodes of `group`. The other nodes count as failed.
     const fn new(started: Instant, ttl: Ttl, group: Group, connected: NodeSet) -> Self {
@@ -197,17 +186,17 @@ impl Renewal {
         self.group.voters.intersection(connected)
     }
 
-    /// Counts a vote. Only the first vote of each node in the group counts.
-    const fn count(&mut self, node: NodeId, vote: RenewalVote) {
+    /// Counts the reply of a node, or its failure. Only the first vote of each node in the group counts.
+    const fn count(&mut self, node: NodeId, reply: Option<ExtendReply>) {
         let answered = self.renewed.union(self.failed).union(self.without());
         if answered.contains(node) || !self.group.voters.contains(node) {
             return;
         }
-        match vote {
-            RenewalVote::Failed => self.failed.insert(node),
-            RenewalVote::HeldByOther => self.held_by_other.insert(node),
-            RenewalVote::Missing => self.missing.insert(node),
-            RenewalVote::Renewed => self.renewed.insert(node),
+        match reply {
+            Some(ExtendReply::Extended) => self.renewed.insert(node),
+            Some(ExtendReply::HeldByOther(_)) => self.held_by_other.insert(node),
+            Some(ExtendReply::Missing) => self.missing.insert(node),
+            Some(ExtendReply::TooFewReplicas) | None => self.failed.insert(node),
         };
     }
 
@@ -249,8 +238,7 @@ impl Lease {
             owner: round.owner.number(),
             window: cx.window(round.started, round.ends),
             won_in,
-            valid_until: validity.until,
-            lost_at: validity.lost_at,
+            validity,
             ttl,
             may_hold,
             confirmed: round.granted,
@@ -299,7 +287,7 @@ impl Lease {
     /// When the lease must be renewed or reported as lost.
     pub(crate) fn next_deadline(&self) -> Instant {
         if self.is_held {
-            self.lost_at.min(self.renew_at)
+            self.validity.lost_at.min(self.renew_at)
         } else {
             Instant::NEVER
         }
@@ -336,24 +324,17 @@ impl Lease {
                 self.keys_last(cx.keys_end(self.ttl));
             }
             Err(CommandError::ConnectionLost) => self.keys_last(cx.keys_end(self.ttl)),
-            // `SET` may have taken the lock before the script was refused
-            Ok(
-                AcquireReply::DeadlinePassed
-                | AcquireReply::NotArmed
-                | AcquireReply::TokenTooHigh
-                | AcquireReply::TokenTooLow(_),
-            )
-            | Err(CommandError::NotSent(_))
-                if self.upkeep.asked_again.contains(node) =>
-            {
-                // a renewal shows whether the node needs a repair
-                if answer.is_ok() {
-                    self.renew_early(cx);
-                }
-            }
             Ok(_) | Err(CommandError::NotSent(_)) => {
-                self.may_hold.remove(node);
-                self.upkeep.missing.insert(node);
+                let is_taken = matches!(
+                    answer,
+                    Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_))
+                );
+                // if the node was asked again, `SET` may have taken the lock before the script was refused
+                if is_taken || !self.upkeep.asked_again.contains(node) {
+                    self.may_hold.remove(node);
+                    self.upkeep.missing.insert(node);
+                }
+                // a renewal shows whether the node needs a repair
                 if answer.is_ok() {
                     self.renew_early(cx);
                 }
@@ -398,7 +379,7 @@ impl Lease {
                 .replication
                 .map_or(NodeSet::EMPTY, |_| group.voters);
             let mark = NextOwner::mark(cx.now, until, replicated_on);
-            release.mark_done(cx.now, (group.voters, left_out), mark, self.valid_until);
+            release.mark_done(cx.now, (group.voters, left_out), mark, self.validity.until);
         } else if let Some(mut places) = self.upkeep.places {
             // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);
@@ -480,7 +461,7 @@ impl Lease {
         } else {
             self.renew_at = Instant::NEVER;
             let waiting = &mut cx.renewals.waiting;
-            waiting.wait(self.id.index(), group, self.lost_at);
+            waiting.wait(self.id.index(), group, self.validity.lost_at);
         }
         has_capacity
     }
@@ -523,7 +504,7 @@ impl Lease {
         answer: &Result<ExtendReply, CommandError>,
     ) {
         // an answer after the end of validity changes nothing
-        if self.lost_at <= cx.now {
+        if self.validity.lost_at <= cx.now {
             return self.lose(cx, LeaseLostCause::Expired);
         }
         self.upkeep.renewing.remove(node);
@@ -533,7 +514,7 @@ impl Lease {
                 && renewal.asked_later.remove(node)
             {
                 if !cx.nodes.connected.contains(node) {
-                    renewal.count(node, RenewalVote::Failed);
+                    renewal.count(node, None);
                     return self.settle_renewal(cx);
                 }
                 self.ask_to_renew(cx, node.into(), false);
@@ -548,12 +529,8 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), true);
             return;
         }
-        let vote = match answer {
-            Ok(ExtendReply::Extended) => RenewalVote::Renewed,
-            Ok(ExtendReply::HeldByOther(_)) => RenewalVote::HeldByOther,
-            Ok(ExtendReply::Missing) => RenewalVote::Missing,
-            Ok(ExtendReply::TooFewReplicas) | Err(_) => RenewalVote::Failed,
-        };
+        let reply = answer.as_ref().ok().copied();
+        let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));
         match answer {
             // even if too few replicas have the renewal, this node has our key
             Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
@@ -566,12 +543,12 @@ impl Lease {
             }
             Err(_) => {}
         }
-        renewal.count(node, vote);
+        renewal.count(node, reply);
         let is_after_quorum =
             renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         self.keys_last(cx.keys_end(self.ttl));
-        if vote == RenewalVote::HeldByOther
+        if is_taken
             && let Some(owner) = &self.upkeep.detached
             && !cx.is_deleting(**owner, node)
         {
@@ -579,10 +556,10 @@ impl Lease {
             // again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
-        if is_after_quorum && vote == RenewalVote::HeldByOther {
+        if is_after_quorum && is_taken {
             self.renew_early(cx);
         }
-        if is_after_quorum && vote == RenewalVote::Missing {
+        if is_after_quorum && reply == Some(ExtendReply::Missing) {
             self.repair(cx, node.into());
         } else {
             self.settle_renewal(cx);
@@ -628,8 +605,8 @@ impl Lease {
         let renewal = *renewal;
         self.renew_at = Instant::NEVER;
         if let (Decision::Won, Some(validity)) = (renewal.outcome, validity) {
-            self.valid_until = self.valid_until.max(validity.until);
-            self.lost_at = self.lost_at.max(validity.lost_at);
+            self.validity.until = self.validity.until.max(validity.until);
+            self.validity.lost_at = self.validity.lost_at.max(validity.lost_at);
             self.upkeep.failures = 0;
             if self.auto_extend {
                 self.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
@@ -640,7 +617,7 @@ impl Lease {
             cx.emit(Event::Extended(Extended {
                 lock,
                 user_data,
-                valid_until: self.valid_until,
+                valid_until: self.validity.until,
                 extended: renewal.renewed,
                 repaired: core::mem::take(&mut self.upkeep.repaired),
             }));
@@ -659,13 +636,13 @@ impl Lease {
                 cx.now + cx.random.jitter(timing.refresh.pause(self.upkeep.failures))
             } else {
                 // no node can be asked now; `on_voter_back` renews earlier if one connects again
-                self.lost_at
+                self.validity.lost_at
             };
         }
         cx.emit(Event::ExtendFailed(ExtendFailed {
             lock,
             user_data,
-            valid_until: self.valid_until,
+            valid_until: self.validity.until,
             missing: renewal.missing,
             held_by_other: renewal.held_by_other,
             failed: renewal.failed,
@@ -779,7 +756,7 @@ impl Lease {
 
     /// Renews within an eighth of the remaining validity. The time differs between locks, so that not all of them act at once.
     fn renew_soon(&mut self, cx: &Context) {
-        let soon = self.lost_at.duration_since(cx.now) / 8;
+        let soon = self.validity.lost_at.duration_since(cx.now) / 8;
         self.renew_by(cx.now + share_of(self.id, soon));
     }
 
@@ -831,14 +808,14 @@ impl Lease {
         cx.emit(Event::Lost(LeaseLost {
             lock: LockId(self.id),
             user_data: self.user_data,
-            valid_until: self.valid_until,
+            valid_until: self.validity.until,
             cause,
         }));
     }
 
     /// Reports that the lock is lost if its validity has ended or is about to end.
     pub(crate) fn expire(&mut self, cx: &mut Context) {
-        if self.lost_at <= cx.now {
+        if self.validity.lost_at <= cx.now {
             self.lose(cx, LeaseLostCause::Expired);
         }
     }
@@ -883,9 +860,9 @@ mod tests {
         let all = NodeSet::first(3);
         let mut renewal = Renewal::new(Instant::ORIGIN, Ttl::MAX, Group::new(all, 2), all);
         let node = |index| NodeId::new(index).unwrap();
-        renewal.count(node(0), RenewalVote::Missing);
+        renewal.count(node(0), Some(ExtendReply::Missing));
         assert_eq!(renewal.decision(), Decision::Pending);
-        renewal.count(node(1), RenewalVote::HeldByOther);
+        renewal.count(node(1), Some(ExtendReply::HeldByOther(None)));
         assert_eq!(renewal.decision(), Decision::Lost);
         assert_eq!(renewal.without(), NodeSet::first(2));
     }
@@ -895,9 +872,9 @@ mod tests {
         let all = NodeSet::first(3);
         let mut renewal = Renewal::new(Instant::ORIGIN, Ttl::MAX, Group::new(all, 2), all);
         let node = |index| NodeId::new(index).unwrap();
-        renewal.count(node(0), RenewalVote::Missing);
-        renewal.count(node(0), RenewalVote::Renewed);
-        renewal.count(node(3), RenewalVote::Renewed);
+        renewal.count(node(0), Some(ExtendReply::Missing));
+        renewal.count(node(0), Some(ExtendReply::Extended));
+        renewal.count(node(3), Some(ExtendReply::Extended));
         assert_eq!(renewal.renewed, NodeSet::EMPTY);
         assert_eq!(renewal.missing, NodeSet::first(1));
     }

@@ -47,8 +47,8 @@ pub const ALL: &[Fault] = &[
     Fault {
         name: "no timer reports the end of a lease",
         file: "core/src/lock/lease.rs",
-        old: "self.lost_at.min(self.renew_at)",
-        new: "if self.renew_at < self.lost_at { self.renew_at } else { Instant::NEVER }",
+        old: "self.validity.lost_at.min(self.renew_at)",
+        new: "if self.renew_at < self.validity.lost_at { self.renew_at } else { Instant::NEVER }",
         noticed: &[("majority-down", "I12, losses are reported in time")],
     },
     Fault {
