@@ -11,7 +11,7 @@ use quorlock_resp::encode;
 
 use super::{CoreClient, Output};
 use crate::cluster::endpoint::Endpoint;
-use crate::cluster::redirect::Redirect;
+use crate::cluster::redirect::{Detour, Redirect};
 use crate::cluster::slots::SlotMap;
 use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
@@ -87,7 +87,7 @@ impl CoreClient {
                 self.want_slots(self.locks.cx.now);
             }
             self.locks
-                .handle_redirect(self.locks.cx.now, node, command, (to, asking));
+                .handle_redirect(node, command, Detour { node: to, asking });
         }
     }
 
@@ -201,7 +201,7 @@ impl CoreClient {
         let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(ready));
         if !primaries.is_empty() {
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
-            self.locks.set_slots(self.locks.cx.now, map);
+            self.locks.set_slots(map);
             let others = self.nodes().difference(primaries.union(seeds));
             if !is_old {
                 whole &= self.retire(others);

@@ -4,6 +4,7 @@
 
 use super::endpoint::Endpoint;
 use super::slots::HashSlot;
+use crate::nodes::id::NodeId;
 
 /// The answer of a node that does not have the slot. It has executed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,14 @@ impl Redirect {
         let to = Endpoint::told(host, port.parse().ok()?, asked)?;
         (to != *asked).then_some(Self { slot, to, asking })
     }
+}
+
+/// The node that a [`Redirect`] has named.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Detour {
+    pub(crate) node: NodeId,
+    /// The node answers only after `ASKING`.
+    pub(crate) asking: bool,
 }
 
 /// The most redirects that are followed for one command. If there are more, the cluster is changing, and the client asks it again

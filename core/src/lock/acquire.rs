@@ -43,6 +43,7 @@ use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Rivalry, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
+use crate::cluster::redirect::Detour;
 use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -1001,22 +1002,22 @@ impl Acquisition {
         &mut self,
         cx: &mut Context,
         (node, attempt): (NodeId, u32),
-        (to, asking): (NodeId, bool),
+        to: Detour,
     ) -> Option<Next> {
         let State::Acquiring(round) = &mut self.state else {
             return None;
         };
         let is_current = self.attempt == attempt && round.group.voters.contains(node);
-        if !is_current || !round.redirects.follow(asking) {
+        if !is_current || !round.redirects.follow(to.asking) {
             return None;
         }
         round.asked.remove(node);
         if round.asked_again.contains(node) {
             // an earlier command may have set our key, and that key moves with its slot
-            round.asked_again.insert(to);
+            round.asked_again.insert(to.node);
         }
         let mut group = round.group;
-        group.voters = to.into();
+        group.voters = to.node.into();
         let fresh = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
         self.ask(cx, fresh, false);
         Some(self.decide(cx))

@@ -9,7 +9,7 @@ use super::contention::MAX_RIVALS;
 use super::next_owner::HandoverResult;
 use super::release::PendingRelease;
 use super::round::{AcquireWindow, Round};
-use crate::cluster::redirect::Redirects;
+use crate::cluster::redirect::{Detour, Redirects};
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
 use crate::event::{Event, NodeChange};
@@ -468,7 +468,7 @@ impl Context {
     }
 
     /// A node of a cluster has redirected a release.
-    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: (NodeId, bool)) {
+    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: Detour) {
         let (release, connected) = (self.releases.get_mut(id), self.nodes.connected);
         if release.is_some_and(|release| release.redirect(self.now, node, to, connected)) {
             self.send_release(id, connected, false);

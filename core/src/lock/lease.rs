@@ -10,7 +10,7 @@ use super::fairness::Places;
 use super::next_owner::NextOwner;
 use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, Round, RoundAnswer};
-use crate::cluster::redirect::Redirects;
+use crate::cluster::redirect::{Detour, Redirects};
 use crate::event::{
     AcquireFailure, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
 };
@@ -768,23 +768,18 @@ impl Lease {
     }
 
     /// A node of a cluster has redirected a renewal. Returns false if its answer no longer matters, or after too many redirects.
-    pub(crate) fn redirect_renewal(
-        &mut self,
-        cx: &mut Context,
-        attempt: u32,
-        (to, asking): (NodeId, bool),
-    ) -> bool {
+    pub(crate) fn redirect_renewal(&mut self, cx: &mut Context, attempt: u32, to: Detour) -> bool {
         let is_current = self.attempt == attempt;
         let Some(renewal) = self.open_renewal().filter(|_| is_current) else {
             return false;
         };
-        if !renewal.redirects.follow(asking) {
+        if !renewal.redirects.follow(to.asking) {
             return false;
         }
-        let fresh = renewal.retarget(to, cx.nodes.connected);
+        let fresh = renewal.retarget(to.node, cx.nodes.connected);
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
-        if cx.nodes.awaited.contains(to) {
+        if cx.nodes.awaited.contains(to.node) {
             // `on_voter_back` asks the node when it is connected; the timer ends this wait
             let pause = cx.config.timing.retry.pause(u32::MAX);
             self.renew_at = self.renew_at.min(cx.now + pause);

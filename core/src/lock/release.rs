@@ -10,7 +10,7 @@ use core::time::Duration;
 use super::fairness::{FairQueue, Places};
 use super::next_owner::{HandoverResult, NextOwner};
 use super::round::AcquireWindow;
-use crate::cluster::redirect::Redirects;
+use crate::cluster::redirect::{Detour, Redirects};
 use crate::config::Backoff;
 use crate::event::{LockId, ReleaseReport, Released, Verdict};
 use crate::keys::Keys;
@@ -336,16 +336,16 @@ impl PendingRelease {
         &mut self,
         now: Instant,
         node: NodeId,
-        (to, asking): (NodeId, bool),
+        to: Detour,
         connected: NodeSet,
     ) -> bool {
         self.pending.remove(node);
-        let follows = self.redirects.follow(asking);
+        let follows = self.redirects.follow(to.asking);
         if follows {
-            self.retarget(to.into());
+            self.retarget(to.node.into());
             // that node may be dead, and the next map may lead back to this one
-            if !asking && !connected.contains(to) {
-                self.pause(to, now);
+            if !to.asking && !connected.contains(to.node) {
+                self.pause(to.node, now);
             }
         } else {
             self.pause(node, now);

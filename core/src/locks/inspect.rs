@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::cluster::redirect::Redirects;
+use crate::cluster::redirect::{Detour, Redirects};
 use crate::event::{Event, Holder, Inspected};
 use crate::keys::Keys;
 use crate::lock::context::Context;
@@ -113,23 +113,17 @@ impl Inspections {
     }
 
     /// A node of a cluster has redirected a question. Returns false if its answer no longer matters, or after too many redirects.
-    pub(super) fn redirect(
-        &mut self,
-        cx: &mut Context,
-        node: NodeId,
-        id: Id,
-        (to, asking): (NodeId, bool),
-    ) -> bool {
+    pub(super) fn redirect(&mut self, cx: &mut Context, node: NodeId, id: Id, to: Detour) -> bool {
         let Some(inspection) = self.open.get_mut(id) else {
             return false;
         };
-        if !inspection.pending.contains(node) || !inspection.redirects.follow(asking) {
+        if !inspection.pending.contains(node) || !inspection.redirects.follow(to.asking) {
             return false;
         }
-        inspection.pending = to.into();
+        inspection.pending = to.node.into();
         cx.send(Command {
-            asking,
-            ..question(id, to.into(), inspection.keys.clone())
+            asking: to.asking,
+            ..question(id, to.node.into(), inspection.keys.clone())
         });
         true
     }

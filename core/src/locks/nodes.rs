@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::Locks;
+use crate::cluster::redirect::Detour;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
 use crate::event::{Event, NodeChange, Warning};
@@ -180,8 +181,7 @@ impl Locks {
     }
 
     /// A node has reported which nodes have which slots.
-    pub(crate) fn set_slots(&mut self, now: Instant, map: SlotMap) {
-        self.advance(now);
+    pub(crate) fn set_slots(&mut self, map: SlotMap) {
         self.cx.topology = Topology::Cluster(map);
         for id in self.table.entries.ids() {
             self.acquiring(id, Acquisition::follow_slot);
@@ -189,16 +189,8 @@ impl Locks {
         self.cx.retarget_releases();
     }
 
-    /// A node has not executed a command, and has named another node instead. `asking` means that the other node only answers
-    /// after `ASKING`. This replaces the answer.
-    pub(crate) fn handle_redirect(
-        &mut self,
-        now: Instant,
-        node: NodeId,
-        id: CommandId,
-        to: (NodeId, bool),
-    ) {
-        self.advance(now);
+    /// A node has not executed a command, and has named another node instead. This replaces the answer.
+    pub(crate) fn handle_redirect(&mut self, node: NodeId, id: CommandId, to: Detour) {
         let attempt = (node, id.attempt);
         let mut was_followed = false;
         match id.operation {
