@@ -446,12 +446,13 @@ impl Acquisition {
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context,
-        (node, attempt): (NodeId, u32),
+        node: NodeId,
+        attempt: u32,
         answer: RoundAnswer,
     ) -> Next {
         let answer = match answer {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
-            RoundAnswer::Script(answer) => return self.on_vote(cx, (node, attempt), answer),
+            RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = matches!(answer, Ok(false) | Err(CommandError::Refused(_)));
         if let State::Acquiring(round) = &mut self.state
@@ -467,10 +468,10 @@ impl Acquisition {
             }
         }
         match answer {
-            Ok(true) => self.on_vote(cx, (node, attempt), Ok(AcquireReply::Granted)),
+            Ok(true) => self.on_vote(cx, node, attempt, Ok(AcquireReply::Granted)),
             // the round is over, and the node has given no reason for its refusal
             Ok(false) => Next::Stay,
-            Err(error) => self.on_vote(cx, (node, attempt), Err(error)),
+            Err(error) => self.on_vote(cx, node, attempt, Err(error)),
         }
     }
 
@@ -494,7 +495,8 @@ impl Acquisition {
     fn on_vote(
         &mut self,
         cx: &mut Context,
-        (node, attempt): (NodeId, u32),
+        node: NodeId,
+        attempt: u32,
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
         let is_current = self.attempt == attempt;
@@ -722,11 +724,12 @@ impl Acquisition {
         if let Some(detached) = self.request.adopts {
             adoption::delete_former_keys(cx, round, self.request.keys.clone(), detached.owner);
         }
-        let asked_for = (&self.request, self.places);
         Some(Lease::new(
             cx,
-            (self.id, self.attempt),
-            asked_for,
+            self.id,
+            self.attempt,
+            &self.request,
+            self.places,
             round,
             validity,
         ))
@@ -865,9 +868,9 @@ impl Acquisition {
     fn release_of(&self, cx: &Context, round: &Round) -> Option<PendingRelease> {
         let asked = Some(round.may_hold()).filter(|nodes| !nodes.is_empty())?;
         let window = cx.window(round.started, round.ends);
-        let ends = (cx.keys_end(self.request.ttl), window);
+        let (keys_end, needed) = (cx.keys_end(self.request.ttl), round.group.needed);
         let keys = self.request.keys.clone();
-        let mut release = PendingRelease::new(keys, round.owner, asked, round.group.needed, ends);
+        let mut release = PendingRelease::new(keys, round.owner, asked, needed, keys_end, window);
         release.held = round.granted;
         release.queue = self.places.map(|it| {
             Box::new(FairQueue {
@@ -1001,7 +1004,8 @@ impl Acquisition {
     pub(crate) fn redirect_round(
         &mut self,
         cx: &mut Context,
-        (node, attempt): (NodeId, u32),
+        node: NodeId,
+        attempt: u32,
         to: Detour,
     ) -> Option<Next> {
         let State::Acquiring(round) = &mut self.state else {

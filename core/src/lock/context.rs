@@ -300,8 +300,9 @@ impl Context {
             from: self.now,
             until: self.now,
         };
-        let ends = (self.keys_end(self.config.max_ttl), window);
-        let id = self.add_release(PendingRelease::new(keys, owner, on, on.len(), ends));
+        let keys_end = self.keys_end(self.config.max_ttl);
+        let release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
+        let id = self.add_release(release);
         // with the text of the script: after `NOSCRIPT`, the caller's next command would overtake the release
         self.send_release(id, self.nodes.connected, true);
         self.settle_release(id);
@@ -338,7 +339,7 @@ impl Context {
     /// Sends a release to those of `nodes` that have not been sent it yet.
     pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, full_text: bool) {
         if let Some(release) = self.releases.get_mut(id) {
-            release.send(id, self.now, (nodes, full_text), &mut self.commands);
+            release.send(id, self.now, nodes, full_text, &mut self.commands);
         }
     }
 

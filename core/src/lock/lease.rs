@@ -215,8 +215,10 @@ impl Lease {
     /// The lease that `round` has won. That was attempt number `won_in` of the lock `id`.
     pub(super) fn new(
         cx: &Context,
-        (id, won_in): (Id, u32),
-        (request, places): (&AcquireRequest, Option<Places>),
+        id: Id,
+        won_in: u32,
+        request: &AcquireRequest,
+        places: Option<Places>,
         round: &Round,
         validity: Validity,
     ) -> Self {
@@ -297,7 +299,8 @@ impl Lease {
     pub(crate) fn on_answer_after_grant(
         &mut self,
         cx: &Context,
-        (node, attempt): (NodeId, u32),
+        node: NodeId,
+        attempt: u32,
         answer: RoundAnswer,
     ) {
         if attempt != self.won_in {
@@ -353,13 +356,13 @@ impl Lease {
         report_by: Option<Instant>,
         done_until: Option<Instant>,
     ) -> PendingRelease {
-        let ends = (self.keys_end, self.window);
         let mut release = PendingRelease::new(
             self.keys.clone(),
             cx.owner(self.owner),
             self.may_hold,
             cx.group(&self.keys, self.may_hold).needed,
-            ends,
+            self.keys_end,
+            self.window,
         );
         release.held = self.confirmed;
         release.report_to = report_by.map(|report_by| ReportTo {
@@ -379,7 +382,7 @@ impl Lease {
                 .replication
                 .map_or(NodeSet::EMPTY, |_| group.voters);
             let mark = NextOwner::mark(cx.now, until, replicated_on);
-            release.mark_done(cx.now, (group.voters, left_out), mark, self.validity.until);
+            release.mark_done(cx.now, group.voters, left_out, mark, self.validity.until);
         } else if let Some(mut places) = self.upkeep.places {
             // unlike a mark, this release also takes the waiter out of its queues
             places.nodes = places.nodes.difference(self.may_hold);
@@ -500,7 +503,8 @@ impl Lease {
     pub(crate) fn on_renewal_answer(
         &mut self,
         cx: &mut Context,
-        (node, attempt): (NodeId, u32),
+        node: NodeId,
+        attempt: u32,
         answer: &Result<ExtendReply, CommandError>,
     ) {
         // an answer after the end of validity changes nothing

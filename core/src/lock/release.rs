@@ -100,7 +100,8 @@ impl PendingRelease {
         owner: Owner,
         targets: NodeSet,
         needed: usize,
-        (keys_end, window): (Instant, AcquireWindow),
+        keys_end: Instant,
+        window: AcquireWindow,
     ) -> Self {
         Self {
             keys,
@@ -134,7 +135,8 @@ impl PendingRelease {
     pub(super) fn mark_done(
         &mut self,
         now: Instant,
-        (voters, left_out): (NodeSet, NodeSet),
+        voters: NodeSet,
+        left_out: NodeSet,
         mark: NextOwner,
         valid_until: Instant,
     ) {
@@ -169,7 +171,8 @@ impl PendingRelease {
         &mut self,
         id: Id,
         now: Instant,
-        (nodes, full_text): (NodeSet, bool),
+        nodes: NodeSet,
+        full_text: bool,
         commands: &mut VecDeque<Command>,
     ) {
         let to = self.note_sent(now, nodes);
@@ -410,7 +413,8 @@ impl PendingRelease {
             waiter.name(),
             nodes,
             nodes.len(),
-            (ends, window),
+            ends,
+            window,
         );
         release.queue = Some(Box::new(places.queue));
         Some(release)
@@ -568,7 +572,7 @@ mod tests {
             from: Instant::ORIGIN,
             until: end,
         };
-        let mut release = PendingRelease::new(keys, owner, asked, needed, (end, window));
+        let mut release = PendingRelease::new(keys, owner, asked, needed, end, window);
         release.pending = asked;
         release.unsent = NodeSet::EMPTY;
         release.report_to = Some(ReportTo {

@@ -335,7 +335,7 @@ impl Locks {
         if self.is_closed() {
             return;
         }
-        let (lock, attempt) = (id.sender, (node, id.attempt));
+        let lock = id.sender;
         match answer {
             Answer::Acquire(answer) => {
                 if let Ok(AcquireReply::NotArmed) = answer {
@@ -344,15 +344,12 @@ impl Locks {
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }
             Answer::Arm(answer) => {
-                let Context {
-                    config,
-                    nodes,
-                    commands,
-                    now,
-                    ..
-                } = &mut self.cx;
-                let had_text = (node, id.attempt != 0);
-                if nodes.on_arm_answer(*now, config, had_text, answer, commands) {
+                let (cx, had_text) = (&mut self.cx, id.attempt != 0);
+                let commands = &mut cx.commands;
+                if cx
+                    .nodes
+                    .on_arm_answer(cx.now, &cx.config, node, had_text, answer, commands)
+                {
                     self.on_node_change(node, None);
                 }
             }
@@ -368,7 +365,7 @@ impl Locks {
                 let error = unreplicated.as_ref().or(answer.as_ref().err());
                 self.cx.nodes.note_error(node, error);
                 self.holding(lock, |lease, cx| {
-                    lease.on_renewal_answer(cx, attempt, &answer);
+                    lease.on_renewal_answer(cx, node, id.attempt, &answer);
                 });
                 self.renew_waiting(node);
             }
@@ -576,11 +573,13 @@ impl Locks {
                 }
             }
         }
-        let (id, attempt) = (command.sender, (node, command.attempt));
+        let (id, attempt) = (command.sender, command.attempt);
         let next = self.table.with(id, |lock| match lock {
-            Lock::Acquiring(acquisition) => acquisition.on_answer(&mut self.cx, attempt, answer),
+            Lock::Acquiring(acquisition) => {
+                acquisition.on_answer(&mut self.cx, node, attempt, answer)
+            }
             Lock::Held(lease) => {
-                lease.on_answer_after_grant(&self.cx, attempt, answer);
+                lease.on_answer_after_grant(&self.cx, node, attempt, answer);
                 Next::Stay
             }
             Lock::Lost(_) => Next::Stay,
@@ -594,8 +593,8 @@ impl Locks {
         match next {
             Next::Failed => self.on_failed(id),
             Next::FailQueued(reason) => {
-                let others = (&self.table, &self.latches);
-                self.queues.report_failure(others, &mut self.cx, id, reason);
+                self.queues
+                    .report_failure(&self.table, &self.latches, &mut self.cx, id, reason);
                 self.on_failed(id);
             }
             Next::Granted(validity) => {

@@ -191,7 +191,6 @@ impl Locks {
 
     /// A node has not executed a command, and has named another node instead. This replaces the answer.
     pub(crate) fn handle_redirect(&mut self, node: NodeId, id: CommandId, to: Detour) {
-        let attempt = (node, id.attempt);
         let mut was_followed = false;
         match id.operation {
             Operation::Acquire | Operation::HandOver => {
@@ -199,7 +198,7 @@ impl Locks {
                     self.cx.redirect_release(node, release, to);
                 }
                 self.acquiring(id.sender, |lock, cx| {
-                    let next = lock.redirect_round(cx, attempt, to);
+                    let next = lock.redirect_round(cx, node, id.attempt, to);
                     was_followed = next.is_some();
                     next.unwrap_or(Next::Stay)
                 });

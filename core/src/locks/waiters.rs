@@ -118,7 +118,8 @@ impl KeyQueues {
     /// of its queue.
     pub(super) fn report_failure(
         &self,
-        (locks, latches): (&Table, &Latches),
+        locks: &Table,
+        latches: &Latches,
         cx: &mut Context,
         id: Id,
         reason: Option<AcquireFailure>,

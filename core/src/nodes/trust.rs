@@ -73,7 +73,7 @@ impl Nodes {
         }
         match missing_right(config, &info) {
             Some(problem) => self.exclude(node, problem, Instant::NEVER),
-            None => self.check_restart(now, config, (node, &info), commands),
+            None => self.check_restart(now, config, node, &info, commands),
         }
         let changed = self.compare_clocks(now, config, commands);
         (changed, replaced.is_some())
@@ -103,7 +103,7 @@ impl Nodes {
                 self.set_trust(node, Trust::Trusted);
                 self.timers.set(node.index(), Instant::NEVER);
                 // this quarantine may have replaced a shorter one
-                self.check_restart(now, config, (node, &info), commands);
+                self.check_restart(now, config, node, &info, commands);
                 changed.insert(node);
             }
         }
@@ -120,7 +120,8 @@ impl Nodes {
         &mut self,
         now: Instant,
         config: &Config,
-        (node, info): (NodeId, &ServerInfo),
+        node: NodeId,
+        info: &ServerInfo,
         commands: &mut VecDeque<Command>,
     ) {
         match (config.restart_check, info.uptime, info.run_id) {
@@ -187,7 +188,8 @@ impl Nodes {
         &mut self,
         now: Instant,
         config: &Config,
-        (node, had_text): (NodeId, bool),
+        node: NodeId,
+        had_text: bool,
         answer: Result<ArmReply, CommandError>,
         commands: &mut VecDeque<Command>,
     ) -> bool {
