@@ -61,12 +61,8 @@ impl Keys {
     {
         let mut keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
         keys.sort_unstable();
-        let twice = keys.windows(2).find_map(|pair| match pair {
-            [one, other] if one == other => Some(one.clone()),
-            _ => None,
-        });
-        if let Some(key) = twice {
-            return Err(KeysError::Repeated(key));
+        if let Some([key, _]) = keys.windows(2).find(|pair| pair.first() == pair.last()) {
+            return Err(KeysError::Repeated(key.clone()));
         }
         match &*keys {
             [] => Err(KeysError::None),

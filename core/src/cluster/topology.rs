@@ -51,12 +51,7 @@ impl Topology {
 
     /// Whether a node may vote on a key.
     pub(crate) fn concerns(&self, key: &[u8], node: NodeId) -> bool {
-        match self {
-            Self::Whole(_) => true,
-            Self::Cluster(map) => map
-                .primary(HashSlot::of(key))
-                .is_none_or(|primary| primary == node),
-        }
+        self.voters(key).is_none_or(|voters| voters.contains(node))
     }
 
     /// Whether the nodes are those of a cluster.

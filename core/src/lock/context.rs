@@ -12,7 +12,7 @@ use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::{Detour, Redirects};
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
-use crate::event::{Event, NodeChange};
+use crate::event::{Event, NodeChange, Warning};
 use crate::keys::Keys;
 use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -167,14 +167,18 @@ impl Context {
             ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
         if error.is_none_or(counts) && self.nodes.note_vote(self.now, node, error) {
-            let problem = self.nodes.problem(node, self.now);
-            let warning = self.nodes.warning(&self.config, node);
-            self.emit(Event::Node(NodeChange {
-                node,
-                problem,
-                warning,
-            }));
+            self.report_node(node, self.nodes.warning(&self.config, node));
         }
+    }
+
+    /// Tells the caller the state of a node.
+    pub(crate) fn report_node(&mut self, node: NodeId, warning: Option<Warning>) {
+        let problem = self.nodes.problem(node, self.now);
+        self.emit(Event::Node(NodeChange {
+            node,
+            problem,
+            warning,
+        }));
     }
 
     pub(crate) fn send(&mut self, command: Command) {

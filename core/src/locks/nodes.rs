@@ -6,7 +6,7 @@ use super::Locks;
 use crate::cluster::redirect::Detour;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
-use crate::event::{Event, NodeChange, Warning};
+use crate::event::Warning;
 use crate::lock::acquire::{Acquisition, Next};
 use crate::nodes::NodeState;
 use crate::nodes::id::NodeId;
@@ -85,11 +85,7 @@ impl Locks {
 
     /// A node has started or stopped voting: tells the caller and every lock.
     pub(super) fn on_node_change(&mut self, node: NodeId, warning: Option<Warning>) {
-        self.cx.emit(Event::Node(NodeChange {
-            node,
-            problem: self.cx.nodes.problem(node, self.cx.now),
-            warning,
-        }));
+        self.cx.report_node(node, warning);
         let is_cluster = self.cx.topology.is_cluster();
         for id in self.table.entries.ids() {
             if is_cluster {

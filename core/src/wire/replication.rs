@@ -61,19 +61,10 @@ impl Replication {
     /// Whether replicas must have the result of this operation.
     #[must_use]
     pub const fn is_for(self, operation: Operation) -> bool {
-        match operation {
-            Operation::Acquire | Operation::Extend | Operation::HandOver | Operation::Repair => {
-                true
-            }
-            Operation::Arm
-            | Operation::Clock
-            | Operation::RaiseCounter
-            | Operation::Inspect
-            | Operation::Release
-            | Operation::Set
-            | Operation::Subscribe
-            | Operation::Unsubscribe => false,
-        }
+        matches!(
+            operation,
+            Operation::Acquire | Operation::Extend | Operation::HandOver | Operation::Repair
+        )
     }
 
     /// With `fsync`, the `WAIT` that must come directly before the `WAITAOF`. Its answer does not matter. It may take half of the
@@ -130,7 +121,7 @@ impl Replication {
     /// The number of replicas in the reply, or 0 for an error. `None` if this is no reply to `WAIT` or `WAITAOF`.
     #[must_use]
     pub fn count(self, reply: Value<'_>) -> Option<u32> {
-        if matches!(reply, Value::Error(_) | Value::BulkError(_)) {
+        if reply.as_error().is_some() {
             return Some(0);
         }
         let replicas = if self.fsync {
@@ -148,34 +139,21 @@ impl Replication {
     /// Turns the answer of a node into its vote, if `got` replicas have the command. A grant or a renewal only counts if enough
     /// replicas have it.
     #[must_use]
-    pub fn judge(self, answer: Answer, got: u32) -> Answer {
+    pub fn judge(self, mut answer: Answer, got: u32) -> Answer {
         let wanted = u32::from(self.replicas);
-        let short = AcquireReply::TooFewReplicas { got, wanted };
         if got >= wanted {
             return answer;
         }
-        match answer {
-            Answer::Acquire(Ok(AcquireReply::Granted)) => Answer::Acquire(Ok(short)),
-            Answer::Repair(Ok(AcquireReply::Granted)) => Answer::Repair(Ok(short)),
-            Answer::Extend(Ok(ExtendReply::Extended)) => {
-                Answer::Extend(Ok(ExtendReply::TooFewReplicas))
-            }
-            Answer::HandOver(Ok((released, AcquireReply::Granted))) => {
-                Answer::HandOver(Ok((released, short)))
-            }
-            Answer::Acquire(_)
-            | Answer::Arm(_)
-            | Answer::Clock(_)
-            | Answer::RaiseCounter(_)
-            | Answer::Extend(_)
-            | Answer::HandOver(_)
-            | Answer::Inspect(_)
-            | Answer::Release(_)
-            | Answer::Repair(_)
-            | Answer::Set(_)
-            | Answer::Subscribe(_)
-            | Answer::Unsubscribe(_) => answer,
+        if let Answer::Acquire(Ok(reply))
+        | Answer::Repair(Ok(reply))
+        | Answer::HandOver(Ok((_, reply))) = &mut answer
+            && *reply == AcquireReply::Granted
+        {
+            *reply = AcquireReply::TooFewReplicas { got, wanted };
+        } else if let Answer::Extend(Ok(reply @ ExtendReply::Extended)) = &mut answer {
+            *reply = ExtendReply::TooFewReplicas;
         }
+        answer
     }
 
     /// The timeout in milliseconds; `None` if it is too short or too long for servers.
