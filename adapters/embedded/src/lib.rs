@@ -47,7 +47,6 @@ mod host;
 mod input;
 mod memory;
 mod node;
-mod outbox;
 mod replicas;
 mod reply;
 mod request;

@@ -10,7 +10,7 @@ use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, encode};
 use crate::config::ServerConfig;
 use crate::input::Progress;
 use crate::node::{Node, TooManyConnections};
-use crate::outbox::lock;
+use crate::server::lock;
 use crate::session::ConnectionId;
 use crate::time::ServerTime;
 
