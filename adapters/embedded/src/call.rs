@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::node::Node;
-use crate::reply::{CommandResult, Response};
 use crate::session::{ConnectionId, Peer};
 use crate::store::Key;
 use crate::time::ServerTime;
+use crate::wire::{CommandResult, Response};
 
 /// One request of a connection, while the node runs it.
 pub(crate) struct Call<'n> {

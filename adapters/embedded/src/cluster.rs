@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorlock_core::{Endpoint, server::HashSlot};
 
-use crate::reply::Failure;
+use crate::wire::Failure;
 
 /// What a node knows about its cluster, see [`Node::set_cluster`](crate::Node::set_cluster).
 ///

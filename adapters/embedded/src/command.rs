@@ -12,8 +12,8 @@ mod server;
 use bytes::Bytes;
 
 use crate::call::Call;
-use crate::reply::{CommandResult, Failure};
 use crate::script;
+use crate::wire::{CommandResult, Failure};
 
 struct CommandSpec {
     name: &'static str,

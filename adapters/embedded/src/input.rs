@@ -6,10 +6,9 @@ use quorlock_resp::encode;
 use crate::call::Call;
 use crate::command;
 use crate::node::Node;
-use crate::reply::Response;
-use crate::request::Bounds;
 use crate::session::{ConnectionId, Peer};
 use crate::time::ServerTime;
+use crate::wire::{Bounds, Response};
 
 /// Why [`Node::handle_input`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

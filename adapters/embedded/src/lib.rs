@@ -48,14 +48,13 @@ mod input;
 mod memory;
 mod node;
 mod replicas;
-mod reply;
-mod request;
 mod script;
 mod server;
 mod session;
 mod store;
 mod time;
 mod trial;
+mod wire;
 
 pub use cluster::ClusterView;
 pub use config::{Incarnation, ServerConfig, ServerLimits};

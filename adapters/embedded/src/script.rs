@@ -12,9 +12,8 @@ use quorlock_core::server::script::{
 };
 
 use crate::call::Call;
-use crate::reply::{CommandResult, Failure, Response};
-use crate::request::{integer, is_flush_mode};
 use crate::store::{Data, Expiry};
+use crate::wire::{CommandResult, Failure, Response, integer, is_flush_mode};
 
 /// The member of a set of counters that stands for each counter that the set lacks.
 const FLOOR: &[u8] = b"floor";

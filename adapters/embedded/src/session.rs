@@ -8,8 +8,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_resp::Protocol;
 
 use crate::replicas::{Offset, PendingWait};
-use crate::reply::Failure;
-use crate::request::Parser;
+use crate::wire::{Failure, Parser};
 
 /// The id of a connection. A node gives each id only once until it restarts.
 ///

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use quorlock_resp::Protocol;
 
 use crate::call::Call;
-use crate::reply::{CommandResult, Failure, Response, quote};
-use crate::request::integer;
 use crate::session::ConnectionId;
+use crate::wire::{CommandResult, Failure, Response, integer, quote};
 
 /// The version of Redis that the node imitates. Clients find it in `HELLO` and `INFO`, and choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.15";

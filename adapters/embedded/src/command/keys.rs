@@ -5,10 +5,9 @@ use bytes::Bytes;
 
 use crate::call::Call;
 use crate::glob;
-use crate::reply::{CommandResult, Failure, Response};
-use crate::request::{integer, is_flush_mode};
 use crate::store::{Data, Expiry, ListEnd};
 use crate::time::ServerTime;
+use crate::wire::{CommandResult, Failure, Response, integer, is_flush_mode};
 
 /// `DEL key [key ..]`.
 pub(super) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {

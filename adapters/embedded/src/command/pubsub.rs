@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorlock_resp::Protocol;
 
 use crate::call::Call;
-use crate::reply::{CommandResult, Failure, Response};
 use crate::session::Scope;
+use crate::wire::{CommandResult, Failure, Response};
 
 /// `SUBSCRIBE channel [channel ..]`: answers with a push for each channel, which contains the number of subscriptions of
 /// this connection.

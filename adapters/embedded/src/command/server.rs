@@ -10,10 +10,9 @@ use super::connection::REDIS_VERSION;
 use crate::call::Call;
 use crate::cluster::Subject;
 use crate::replicas::PendingWait;
-use crate::reply::{CommandResult, Failure, Response};
-use crate::request::integer;
 use crate::script;
 use crate::store::Key;
+use crate::wire::{CommandResult, Failure, Response, integer};
 
 /// `INFO [section ..]`. An unknown section is empty.
 ///
