@@ -4,12 +4,11 @@
 use bytes::Bytes;
 use quorlock_core::server::HashSlot;
 
-use crate::cluster::ClusterView;
 use crate::node::Node;
-use crate::replicas::{Offset, ReplicaProgress};
 use crate::session::{ConnectionId, Scope};
 use crate::store::{Data, Expiry, Key, Store};
 use crate::time::ServerTime;
+use crate::topology::{ClusterView, Offset, ReplicaProgress};
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -39,7 +39,6 @@
 //! * The default [`ServerLimits`] are lower than those of a server.
 
 mod call;
-mod cluster;
 mod command;
 mod config;
 mod glob;
@@ -47,23 +46,22 @@ mod host;
 mod input;
 mod memory;
 mod node;
-mod replicas;
 mod script;
 mod server;
 mod session;
 mod store;
 mod time;
+mod topology;
 mod trial;
 mod wire;
 
-pub use cluster::ClusterView;
 pub use config::{Incarnation, ServerConfig, ServerLimits};
 pub use host::{KeyValue, Snapshot};
 pub use input::Progress;
 pub use memory::{CallError, MemoryConnection, MemoryNode, SocketEvent, Sockets};
 pub use node::{Node, StoredKeys, TooManyConnections};
-pub use replicas::Offset;
 pub use server::Server;
 pub use session::ConnectionId;
 pub use time::ServerTime;
+pub use topology::{ClusterView, Offset};
 pub use trial::{Mistake, Trial, try_loop};

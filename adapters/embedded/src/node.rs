@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
 
-use crate::cluster::ClusterView;
 use crate::config::ServerConfig;
-use crate::replicas::{PendingWait, ReplicaProgress};
 use crate::session::{ConnectionId, Peer};
 use crate::store::Store;
 use crate::time::ServerTime;
+use crate::topology::{ClusterView, PendingWait, ReplicaProgress};
 
 /// A lock node as a state machine, without sockets, threads or a clock.
 ///

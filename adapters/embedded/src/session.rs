@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use quorlock_resp::Protocol;
 
-use crate::replicas::{Offset, PendingWait};
+use crate::topology::{Offset, PendingWait};
 use crate::wire::{Failure, Parser};
 
 /// The id of a connection. A node gives each id only once until it restarts.

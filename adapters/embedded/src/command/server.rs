@@ -8,10 +8,9 @@ use quorlock_core::Endpoint;
 
 use super::connection::REDIS_VERSION;
 use crate::call::Call;
-use crate::cluster::Subject;
-use crate::replicas::PendingWait;
 use crate::script;
 use crate::store::Key;
+use crate::topology::{PendingWait, Subject};
 use crate::wire::{CommandResult, Failure, Response, integer};
 
 /// `INFO [section ..]`. An unknown section is empty.
