@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::node::Node;
-use crate::session::{ConnectionId, Peer};
+use crate::node::{ConnectionId, Node, Peer};
 use crate::store::Key;
 use crate::time::ServerTime;
 use crate::wire::{CommandResult, Response};

@@ -5,8 +5,7 @@ use quorlock_resp::encode;
 
 use crate::call::Call;
 use crate::command;
-use crate::node::Node;
-use crate::session::{ConnectionId, Peer};
+use crate::node::{ConnectionId, Node, Peer};
 use crate::time::ServerTime;
 use crate::wire::{Bounds, Response};
 

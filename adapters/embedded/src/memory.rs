@@ -12,9 +12,8 @@ use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, encode};
 
 use crate::config::{Incarnation, ServerConfig};
 use crate::input::Progress;
-use crate::node::{Node, TooManyConnections};
+use crate::node::{ConnectionId, Node, TooManyConnections};
 use crate::server::lock;
-use crate::session::ConnectionId;
 use crate::time::ServerTime;
 
 /// A handle to a node in memory. Clones share the node, also between threads. The clock moves only when the test moves it.

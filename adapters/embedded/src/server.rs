@@ -11,10 +11,8 @@ use std::thread::{self, JoinHandle};
 use bytes::{Bytes, BytesMut};
 
 use crate::config::ServerConfig;
-use crate::host::KeyValue;
 use crate::input::Progress;
-use crate::node::{Node, TooManyConnections};
-use crate::session::ConnectionId;
+use crate::node::{ConnectionId, KeyValue, Node, TooManyConnections};
 use crate::time::ServerTime;
 
 /// A node that serves on a loopback address until it is stopped or dropped.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorlock_resp::Protocol;
 
 use crate::call::Call;
-use crate::session::ConnectionId;
+use crate::node::ConnectionId;
 use crate::wire::{CommandResult, Failure, Response, integer, quote};
 
 /// The version of Redis that the node imitates. Clients find it in `HELLO` and `INFO`, and choose their commands by it.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorlock_resp::Protocol;
 
 use crate::call::Call;
-use crate::session::Scope;
+use crate::node::Scope;
 use crate::wire::{CommandResult, Failure, Response};
 
 /// `SUBSCRIBE channel [channel ..]`: answers with a push for each channel, which contains the number of subscriptions of
@@ -41,22 +41,6 @@ pub(super) fn publish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> 
 /// `SPUBLISH channel message`.
 pub(super) fn spublish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> CommandResult {
     Ok(tell(call, Scope::Slot, channel, message))
-}
-
-impl Scope {
-    /// The name of a command or message; for the channels of hash slots, it begins with an `s`.
-    fn named(self, name: &str) -> Response {
-        Response::Bulk(match self {
-            Self::Everywhere => name.to_owned().into(),
-            Self::Slot => format!("s{name}").into(),
-        })
-    }
-
-    /// The push that confirms a command for one channel. `count` subscriptions of this scope are left.
-    pub(crate) fn confirm(self, command: &str, channel: Option<Bytes>, count: usize) -> Response {
-        let channel = channel.map_or(Response::Null, Response::Bulk);
-        Response::Push(vec![self.named(command), channel, count.into()])
-    }
 }
 
 fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
