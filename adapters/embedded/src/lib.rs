@@ -38,11 +38,9 @@
 //! * A [`Server`] reads no requests while the socket of its client is full. So a client that sends megabytes must read meanwhile.
 //! * The default [`ServerLimits`] are lower than those of a server.
 
-mod call;
 mod command;
 mod config;
-mod glob;
-mod input;
+mod dispatch;
 mod memory;
 mod node;
 mod script;
@@ -54,7 +52,7 @@ mod trial;
 mod wire;
 
 pub use config::{Incarnation, ServerConfig, ServerLimits};
-pub use input::Progress;
+pub use dispatch::Progress;
 pub use memory::{CallError, MemoryConnection, MemoryNode, SocketEvent, Sockets};
 pub use node::{ConnectionId, KeyValue, Node, Snapshot, StoredKeys, TooManyConnections};
 pub use server::Server;

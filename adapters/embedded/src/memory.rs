@@ -11,7 +11,7 @@ use quorlock_core::{Conn, Instant};
 use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Frame, encode};
 
 use crate::config::{Incarnation, ServerConfig};
-use crate::input::Progress;
+use crate::dispatch::Progress;
 use crate::node::{ConnectionId, Node, TooManyConnections};
 use crate::server::lock;
 use crate::time::ServerTime;

@@ -11,9 +11,9 @@ use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
 
-use crate::call::Call;
+use crate::command::{Call, is_flush_mode};
 use crate::store::{Data, Expiry};
-use crate::wire::{CommandResult, Failure, Response, integer, is_flush_mode};
+use crate::wire::{CommandResult, Failure, Response, integer};
 
 /// The member of a set of counters that stands for each counter that the set lacks.
 const FLOOR: &[u8] = b"floor";

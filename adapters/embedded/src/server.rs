@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use bytes::{Bytes, BytesMut};
 
 use crate::config::ServerConfig;
-use crate::input::Progress;
+use crate::dispatch::Progress;
 use crate::node::{ConnectionId, KeyValue, Node, TooManyConnections};
 use crate::time::ServerTime;
 

@@ -194,15 +194,6 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     number.filter(|_| is_canonical)
 }
 
-/// Whether these are valid options of a flush: `SYNC`, `ASYNC` or none. They make no difference here.
-pub(crate) fn is_flush_mode(arguments: &[Bytes]) -> bool {
-    match arguments {
-        [] => true,
-        [mode] => mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"),
-        _ => false,
-    }
-}
-
 /// The result of a command: a reply or an error.
 pub(crate) type CommandResult = Result<Response, Failure>;
 
