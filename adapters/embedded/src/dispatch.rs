@@ -110,10 +110,8 @@ impl Node {
     }
 }
 
-struct CommandSpec {
-    name: &'static str,
-    handler: Handler,
-}
+/// The name of a command in lower case, and its function.
+type CommandSpec = (&'static str, Handler);
 
 /// The function for a command. The variant says how many arguments it takes, so that it gets each of them as a parameter.
 enum Handler {
@@ -129,138 +127,102 @@ enum Handler {
     TwoOrMore(fn(&mut Call<'_>, &Bytes, &Bytes, &[Bytes]) -> CommandResult),
 }
 
-impl Handler {
-    fn accepts(&self, arguments: usize) -> bool {
-        match self {
-            Self::Any(_) => true,
-            Self::Group(_) | Self::OneOrMore(_) => arguments >= 1,
-            Self::None(_) => arguments == 0,
-            Self::One(_) => arguments == 1,
-            Self::Three(_) => arguments == 3,
-            Self::Two(_) => arguments == 2,
-            Self::KeyAndMore(_) | Self::TwoOrMore(_) => arguments >= 2,
-        }
-    }
-}
-
-const fn command(name: &'static str, handler: Handler) -> CommandSpec {
-    CommandSpec { name, handler }
-}
-
 /// In alphabetical order, because the search is binary.
 const COMMANDS: &[CommandSpec] = &[
-    command("asking", Handler::None(command::asking)),
-    command("auth", Handler::OneOrMore(command::auth)),
-    command("client", Handler::Group(CLIENT)),
-    command("cluster", Handler::Group(CLUSTER)),
-    command("dbsize", Handler::None(command::dbsize)),
-    command("del", Handler::OneOrMore(command::del)),
-    command("echo", Handler::One(command::echo)),
-    command("eval", Handler::TwoOrMore(script::eval)),
-    command("evalsha", Handler::TwoOrMore(script::evalsha)),
-    command("exists", Handler::OneOrMore(command::exists)),
-    command("flushall", Handler::Any(command::flushall)),
-    command("flushdb", Handler::Any(command::flushdb)),
-    command("get", Handler::One(command::get)),
-    command("hello", Handler::Any(command::hello)),
-    command("info", Handler::Any(command::info)),
-    command("keys", Handler::One(command::keys)),
-    command("lpush", Handler::KeyAndMore(command::lpush)),
-    command("lrange", Handler::Three(command::lrange)),
-    command("persist", Handler::One(command::persist)),
-    command("pexpire", Handler::TwoOrMore(command::pexpire)),
-    command("ping", Handler::Any(command::ping)),
-    command("pttl", Handler::One(command::pttl)),
-    command("publish", Handler::Two(command::publish)),
-    command("quit", Handler::Any(command::quit)),
-    command("rpush", Handler::KeyAndMore(command::rpush)),
-    command("script", Handler::Group(SCRIPT)),
-    command("select", Handler::One(command::select)),
-    command("set", Handler::TwoOrMore(command::set)),
-    command("spublish", Handler::Two(command::spublish)),
-    command("ssubscribe", Handler::OneOrMore(command::ssubscribe)),
-    command("subscribe", Handler::OneOrMore(command::subscribe)),
-    command("sunsubscribe", Handler::Any(command::sunsubscribe)),
-    command("time", Handler::None(command::time)),
-    command("ttl", Handler::One(command::ttl)),
-    command("type", Handler::One(command::type_of)),
-    command("unsubscribe", Handler::Any(command::unsubscribe)),
-    command("wait", Handler::Two(command::wait)),
-    command("zadd", Handler::KeyAndMore(command::zadd)),
-    command("zscore", Handler::Two(command::zscore)),
+    ("asking", Handler::None(command::asking)),
+    ("auth", Handler::OneOrMore(command::auth)),
+    ("client", Handler::Group(CLIENT)),
+    ("cluster", Handler::Group(CLUSTER)),
+    ("dbsize", Handler::None(command::dbsize)),
+    ("del", Handler::OneOrMore(command::del)),
+    ("echo", Handler::One(command::echo)),
+    ("eval", Handler::TwoOrMore(script::eval)),
+    ("evalsha", Handler::TwoOrMore(script::evalsha)),
+    ("exists", Handler::OneOrMore(command::exists)),
+    ("flushall", Handler::Any(command::flushall)),
+    ("flushdb", Handler::Any(command::flushdb)),
+    ("get", Handler::One(command::get)),
+    ("hello", Handler::Any(command::hello)),
+    ("info", Handler::Any(command::info)),
+    ("keys", Handler::One(command::keys)),
+    ("lpush", Handler::KeyAndMore(command::lpush)),
+    ("lrange", Handler::Three(command::lrange)),
+    ("persist", Handler::One(command::persist)),
+    ("pexpire", Handler::TwoOrMore(command::pexpire)),
+    ("ping", Handler::Any(command::ping)),
+    ("pttl", Handler::One(command::pttl)),
+    ("publish", Handler::Two(command::publish)),
+    ("quit", Handler::Any(command::quit)),
+    ("rpush", Handler::KeyAndMore(command::rpush)),
+    ("script", Handler::Group(SCRIPT)),
+    ("select", Handler::One(command::select)),
+    ("set", Handler::TwoOrMore(command::set)),
+    ("spublish", Handler::Two(command::spublish)),
+    ("ssubscribe", Handler::OneOrMore(command::ssubscribe)),
+    ("subscribe", Handler::OneOrMore(command::subscribe)),
+    ("sunsubscribe", Handler::Any(command::sunsubscribe)),
+    ("time", Handler::None(command::time)),
+    ("ttl", Handler::One(command::ttl)),
+    ("type", Handler::One(command::type_of)),
+    ("unsubscribe", Handler::Any(command::unsubscribe)),
+    ("wait", Handler::Two(command::wait)),
+    ("zadd", Handler::KeyAndMore(command::zadd)),
+    ("zscore", Handler::Two(command::zscore)),
 ];
 
 const CLIENT: &[CommandSpec] = &[
-    command("getname", Handler::None(command::getname)),
-    command("id", Handler::None(command::id)),
-    command("kill", Handler::OneOrMore(command::kill)),
-    command("setname", Handler::One(command::setname)),
+    ("getname", Handler::None(command::getname)),
+    ("id", Handler::None(command::id)),
+    ("kill", Handler::OneOrMore(command::kill)),
+    ("setname", Handler::One(command::setname)),
 ];
 
-const CLUSTER: &[CommandSpec] = &[command("slots", Handler::None(command::slots))];
+const CLUSTER: &[CommandSpec] = &[("slots", Handler::None(command::slots))];
 
 const SCRIPT: &[CommandSpec] = &[
-    command("exists", Handler::OneOrMore(script::exists)),
-    command("flush", Handler::Any(script::flush)),
-    command("load", Handler::One(script::load)),
+    ("exists", Handler::OneOrMore(script::exists)),
+    ("flush", Handler::Any(script::flush)),
+    ("load", Handler::One(script::load)),
 ];
 
 /// Runs a request, which is the name of a command and its arguments.
 fn execute(call: &mut Call<'_>, request: &[Bytes]) -> CommandResult {
     let (name, arguments) = request.split_first().ok_or(Failure::SYNTAX)?;
-    let command = find(COMMANDS, name)
+    let (name, handler) = find(COMMANDS, name)
         .ok_or_else(|| Failure::unknown_command(name, arguments.iter().map(AsRef::as_ref)))?;
-    let Handler::Group(members) = command.handler else {
-        return run(call, command, command.name, arguments);
+    let (Handler::Group(members), [member, arguments @ ..]) = (handler, arguments) else {
+        return run(call, name, handler, arguments);
     };
-    let Some((name, arguments)) = arguments.split_first() else {
-        return Err(Failure::arity(command.name));
-    };
-    let member =
-        find(members, name).ok_or_else(|| Failure::unknown_subcommand(command.name, name))?;
-    run(
-        call,
-        member,
-        &[command.name, "|", member.name].concat(),
-        arguments,
-    )
+    let (member, handler) =
+        find(members, member).ok_or_else(|| Failure::unknown_subcommand(name, member))?;
+    run(call, &[name, "|", member].concat(), handler, arguments)
 }
 
 fn find(commands: &'static [CommandSpec], name: &[u8]) -> Option<&'static CommandSpec> {
     let lower = || name.iter().map(u8::to_ascii_lowercase);
     let index = commands
-        .binary_search_by(|command| command.name.bytes().cmp(lower()))
+        .binary_search_by(|(known, _)| known.bytes().cmp(lower()))
         .ok()?;
     commands.get(index)
 }
 
-/// Checks the number of arguments before the password, as Redis does.
-fn run(
-    call: &mut Call<'_>,
-    command: &CommandSpec,
-    name: &str,
-    arguments: &[Bytes],
-) -> CommandResult {
-    if !command.handler.accepts(arguments.len()) {
-        return Err(Failure::arity(name));
-    }
-    if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
-        return Err(Failure::NO_AUTH);
-    }
-    let is_meant = |it: &String| it == name || name.split('|').next() == Some(it);
-    if call.node.config.forbidden.iter().any(is_meant) {
-        return Err(Failure::forbidden(name));
-    }
-    admit(call, name, arguments)?;
-    match (&command.handler, arguments) {
-        (Handler::Any(run) | Handler::OneOrMore(run), rest) => run(call, rest),
-        (Handler::KeyAndMore(run), [key, rest @ ..]) => run(call, key, rest),
-        (Handler::None(run), []) => run(call),
-        (Handler::One(run), [one]) => run(call, one),
-
-        (Handler::Three(run), [one, two, three]) => run(call, one, two, three),
-        (Handler::Two(run), [one, two]) => run(call, one, two),
-        (Handler::TwoOrMore(run), [one, two, rest @ ..]) => run(call, one, two, rest),
+/// Runs a command. If the number of arguments is wrong, that is the error, even without the password. Redis does the same.
+fn run(call: &mut Call<'_>, name: &str, handler: &Handler, arguments: &[Bytes]) -> CommandResult {
+    let admitted = admit(call, name, arguments);
+    match (handler, arguments) {
+        (Handler::Any(run), all) | (Handler::OneOrMore(run), all @ [_, ..]) => {
+            admitted.and_then(|()| run(call, all))
+        }
+        (Handler::KeyAndMore(run), [key, rest @ ..]) if !rest.is_empty() => {
+            admitted.and_then(|()| run(call, key, rest))
+        }
+        (Handler::None(run), []) => admitted.and_then(|()| run(call)),
+        (Handler::One(run), [a]) => admitted.and_then(|()| run(call, a)),
+        (Handler::Three(run), [a, b, c]) => admitted.and_then(|()| run(call, a, b, c)),
+        (Handler::Two(run), [a, b]) => admitted.and_then(|()| run(call, a, b)),
+        (Handler::TwoOrMore(run), [a, b, rest @ ..]) => {
+            admitted.and_then(|()| run(call, a, b, rest))
+        }
         _ => Err(Failure::arity(name)),
     }
 }
@@ -268,8 +230,15 @@ fn run(
 /// Whether the node serves this command of a client or a script.
 ///
 /// # Errors
-/// The slot belongs to another node, or is moving.
+/// The client has sent no password, the command is forbidden, or its slot belongs to another node or is moving.
 fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure> {
+    if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
+        return Err(Failure::NO_AUTH);
+    }
+    let is_meant = |it: &String| it == name || name.split('|').next() == Some(it);
+    if call.node.config.forbidden.iter().any(is_meant) {
+        return Err(Failure::forbidden(name));
+    }
     let Some(view) = &call.node.cluster else {
         return Ok(());
     };
@@ -277,14 +246,10 @@ fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure
         let store = &call.node.store;
         store.peek(&Key::new(0, name), call.now).is_some()
     };
-    let admitted = view.admit(subject(name, arguments), call.asking, exists);
-    admitted.map_err(|failure| {
-        if call.in_script {
-            Failure::NOT_LOCAL
-        } else {
-            failure
-        }
-    })
+    match view.admit(subject(name, arguments), call.asking, exists) {
+        Err(_) if call.in_script => Err(Failure::NOT_LOCAL),
+        admitted => admitted,
+    }
 }
 
 /// The keys or channels in the arguments of a command.
@@ -308,7 +273,7 @@ mod tests {
     #[test]
     fn the_tables_are_in_order() {
         for table in [COMMANDS, CLIENT, CLUSTER, SCRIPT] {
-            assert!(table.is_sorted_by(|one, other| one.name < other.name));
+            assert!(table.is_sorted_by(|one, other| one.0 < other.0));
         }
     }
 }
