@@ -107,7 +107,9 @@ impl Node {
             ..self.config.clone()
         };
         let earlier = core::mem::replace(self, Self::new(config, now));
-        self.replication = earlier.replication.restarted();
+        if let ReplicaProgress::Lagging { .. } = earlier.replication {
+            self.let_replicas_lag();
+        }
         self.cluster = earlier.cluster;
         if keys == StoredKeys::Kept {
             self.store = earlier.store;
@@ -334,7 +336,10 @@ impl Node {
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
         if let ReplicaProgress::InSync(replicas) = self.replication {
-            self.replication = ReplicaProgress::lagging(replicas.into());
+            self.replication = ReplicaProgress::Lagging {
+                heard: vec![Offset::default(); replicas.into()],
+                written: Offset::default(),
+            };
         }
     }
 

@@ -224,21 +224,6 @@ pub(crate) struct PendingWait {
 }
 
 impl ReplicaProgress {
-    /// The replicas after a restart of the node. They have nothing yet.
-    pub(crate) fn restarted(&self) -> Self {
-        match self {
-            Self::Lagging { heard, .. } => Self::lagging(heard.len()),
-            Self::InSync(replicas) => Self::InSync(*replicas),
-        }
-    }
-
-    pub(crate) fn lagging(replicas: usize) -> Self {
-        Self::Lagging {
-            heard: vec![Offset::default(); replicas],
-            written: Offset::default(),
-        }
-    }
-
     /// Counts a change.
     pub(crate) fn write(&mut self) {
         if let Self::Lagging { written, .. } = self {
