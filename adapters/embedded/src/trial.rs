@@ -1,10 +1,9 @@
 //! Tests a loop around [`quorlock_core::CoreClient`] for the usual mistakes, over real sockets.
 
 use core::net::SocketAddr;
-use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::thread;
 use std::time::Instant;
 
@@ -173,9 +172,8 @@ fn with_thaw<T>(
 /// Waits until the second node has the lock. Before that, freezing the third node would leave a correct loop without a quorum.
 /// Returns false if the wait takes longer than the lease.
 fn await_second_node(servers: &[Server]) -> bool {
-    let (key, began) = (Bytes::from(KEY), Instant::now());
-    let lacks_lock = |server: &Server| server.look(&key).is_none_or(|it| it.value.is_none());
-    while servers.get(1).is_some_and(lacks_lock) {
+    let began = Instant::now();
+    while servers.get(1).is_some_and(|it| owner_on(it).is_none()) {
         if began.elapsed() >= LEASE {
             return false;
         }
@@ -206,42 +204,37 @@ fn try_once(
         lease: LEASE,
         hold,
     };
-    let done = AtomicBool::new(false);
     let (ended, seen) = thread::scope(|scope| {
-        let watcher = scope.spawn(|| watch(servers, &task.key, &done, trouble));
-        let end = StopOnDrop(&done);
+        // the sender is also dropped if the loop panics, so the watcher always ends
+        let (sender, dropped) = mpsc::channel::<()>();
+        let has_ended = move || dropped.try_recv() == Err(TryRecvError::Disconnected);
+        let watcher = scope.spawn(|| watch(servers, has_ended, trouble));
         let ended = run(&task);
-        drop(end);
+        drop(sender);
         (ended, watcher.join())
     });
     ended?;
     seen.ok().flatten().ok_or(Mistake::NoLock(task.key))
 }
 
-/// Ends the thread that watches the nodes when this is dropped, even if the loop panics.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+/// The owner of the lock on this node.
+fn owner_on(server: &Server) -> Option<Bytes> {
+    server.look(&Bytes::from(KEY))?.value
 }
 
 /// Watches the lock on the first node until the loop has ended.
 fn watch(
     servers: &[Server],
-    key: &str,
-    done: &AtomicBool,
+    has_ended: impl Fn() -> bool,
     trouble: impl FnOnce(&[Server]),
 ) -> Option<Seen> {
     const PAUSE: Duration = Duration::from_micros(200);
-    let key = Bytes::copy_from_slice(key.as_bytes());
-    let owner = || servers.first()?.look(&key)?.value;
+    let owner = || owner_on(servers.first()?);
     let began = Instant::now();
     let found = loop {
         match owner() {
             Some(owner) => break owner,
-            None if done.load(Ordering::Relaxed) => return None,
+            None if has_ended() => return None,
             None => thread::sleep(PAUSE),
         }
     };
@@ -251,7 +244,7 @@ fn watch(
     // stop soon after the loop has ended: its key may have no expiry, or a task may go on renewing it
     while owner().is_some_and(|owner| owner == found) && ran_at.elapsed() < LEASE + SLACK {
         thread::sleep(PAUSE);
-        if !done.load(Ordering::Relaxed) {
+        if !has_ended() {
             ran_at = Instant::now();
         }
     }
