@@ -225,30 +225,14 @@ fn serve(
         }
         input.extend_from_slice(chunk.get(..read).unwrap_or_default());
         loop {
-            let (progress, open) = {
-                let mut shared = lock(shared);
-                while shared.frozen && !shared.stopping {
-                    let thawed = Arc::clone(&shared.thawed);
-                    shared = thawed.wait(shared).unwrap_or_else(PoisonError::into_inner);
-                }
-                let now = ServerTime::system();
-                let cuts = shared.cuts;
-                let node = &mut shared.node;
-                let (progress, written) = outbox.append(|output| {
-                    let before = output.len();
-                    let progress = node.handle_input(now, id, &mut input, output);
-                    let written = output.len() - before;
-                    if cuts {
-                        output.truncate(before + written / 2);
-                    }
-                    (progress, written)
-                });
-                shared.push_messages();
-                shared.end_closed(id);
-                let cut = written > 0 && core::mem::take(&mut shared.cuts);
-                (progress, shared.node.is_open(id) && !cut)
-            };
-            // outside of the mutex, so that a client that does not read can't delay others
+            let mut state = lock(shared);
+            while state.frozen && !state.stopping {
+                let thawed = Arc::clone(&state.thawed);
+                state = thawed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            }
+            let (progress, open) = state.answer(id, &mut input, outbox);
+            // write outside of the mutex, so that a client that does not read can't delay others
+            drop(state);
             outbox.flush()?;
             match progress {
                 _ if !open => return Ok(()),
@@ -269,6 +253,27 @@ impl ServerState {
         }
         self.outboxes.insert(id, outbox);
         Some(id)
+    }
+
+    /// Appends the replies to `input` to the outbox. Also returns whether the connection stays open.
+    fn answer(
+        &mut self,
+        id: ConnectionId,
+        input: &mut BytesMut,
+        outbox: &Outbox,
+    ) -> (Progress, bool) {
+        let (now, mut pending) = (ServerTime::system(), lock(&outbox.pending));
+        let before = pending.bytes.len();
+        let progress = self.node.handle_input(now, id, input, &mut pending.bytes);
+        let written = pending.bytes.len() - before;
+        let is_cut = written > 0 && core::mem::take(&mut self.cuts);
+        if is_cut {
+            pending.bytes.truncate(before + written / 2);
+        }
+        drop(pending);
+        self.push_messages();
+        self.end_closed(id);
+        (progress, self.node.is_open(id) && !is_cut)
     }
 
     /// Passes on messages for other connections.
@@ -327,11 +332,6 @@ impl Outbox {
             writing: Mutex::new(()),
             carrier: Mutex::new(None),
         }
-    }
-
-    /// Calls `write` to append replies to the output.
-    fn append<T>(&self, write: impl FnOnce(&mut BytesMut) -> T) -> T {
-        write(&mut lock(&self.pending).bytes)
     }
 
     /// Appends messages, and lets the second thread write them. Closes the connection if more than `limit` bytes are unread.
