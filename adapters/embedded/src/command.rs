@@ -90,7 +90,9 @@ fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(),
     let expected = call.node.config.password.as_ref();
     let right = expected.is_none_or(|expected| constant_time_eq(expected, password));
     if user != USER || !right {
-        return Err(Failure::WRONG_PASSWORD);
+        return Err(Failure::fixed(
+            "WRONGPASS invalid username-password pair or user is disabled.",
+        ));
     }
     call.session.authenticated = true;
     Ok(())
@@ -190,10 +192,10 @@ pub(crate) fn select(call: &mut Call<'_>, index: &Bytes) -> CommandResult {
         Failure::fixed("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;
     if index != 0 && call.node.cluster.is_some() {
-        return Err(Failure::CLUSTER_DATABASE);
+        return Err(Failure::fixed("ERR SELECT is not allowed in cluster mode"));
     }
     let database = u8::try_from(index).ok().filter(|&index| index < DATABASES);
-    call.session.database = database.ok_or(Failure::DATABASE_RANGE)?;
+    call.session.database = database.ok_or(Failure::fixed("ERR DB index is out of range"))?;
     Ok(Response::OK)
 }
 
@@ -599,7 +601,7 @@ impl<'a> Options<'a> {
         let base = if is_absolute { 0 } else { now.as_millis() };
         let millis = number.checked_mul(factor).filter(|millis| *millis > 0);
         let at = millis.and_then(|millis| millis.checked_add(base));
-        let at = at.ok_or_else(|| Failure::expire_time("set"))?;
+        let at = at.ok_or(Failure::fixed("ERR invalid expire time in 'set' command"))?;
         Ok(Some(Expiry::At(at)))
     }
 }
@@ -644,9 +646,9 @@ pub(crate) fn pexpire(
     let allows = condition(options)?;
     let millis = integer(millis).ok_or(Failure::NOT_AN_INTEGER)?;
     let now = call.now.as_millis();
-    let deadline = now
-        .checked_add(millis)
-        .ok_or_else(|| Failure::expire_time("pexpire"))?;
+    let deadline = now.checked_add(millis).ok_or(Failure::fixed(
+        "ERR invalid expire time in 'pexpire' command",
+    ))?;
     let key = call.key(name);
     let current = call.node.store.expiry(&key, call.now);
     if !current.is_some_and(|current| allows(current, deadline)) {
@@ -759,7 +761,7 @@ pub(crate) fn zadd(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> Comman
     };
     let scores = pairs.iter().map(|[score, _]| integer(score));
     let scores: Option<Vec<i64>> = scores.collect();
-    let scores = scores.ok_or(Failure::NOT_A_FLOAT)?;
+    let scores = scores.ok_or(Failure::fixed("ERR value is not a valid float"))?;
     let mut counted = 0;
     for ([_, member], score) in pairs.iter().zip(scores) {
         let before = score_of(call, name, member)?;

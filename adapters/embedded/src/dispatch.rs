@@ -233,11 +233,12 @@ fn run(call: &mut Call<'_>, name: &str, handler: &Handler, arguments: &[Bytes]) 
 /// The client has sent no password, the command is forbidden, or its slot belongs to another node or is moving.
 fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure> {
     if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
-        return Err(Failure::NO_AUTH);
+        return Err(Failure::fixed("NOAUTH Authentication required."));
     }
     let is_meant = |it: &String| it == name || name.split('|').next() == Some(it);
     if call.node.config.forbidden.iter().any(is_meant) {
-        return Err(Failure::forbidden(name));
+        let text = format!("NOPERM this user has no permissions to run the '{name}' command");
+        return Err(Failure::of(&[text.as_bytes()]));
     }
     let Some(view) = &call.node.cluster else {
         return Ok(());
@@ -247,7 +248,9 @@ fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure
         store.peek(&Key::new(0, name), call.now).is_some()
     };
     match view.admit(subject(name, arguments), call.asking, exists) {
-        Err(_) if call.in_script => Err(Failure::NOT_LOCAL),
+        Err(_) if call.in_script => Err(Failure::fixed(
+            "ERR Script attempted to access a non local key in a cluster node",
+        )),
         admitted => admitted,
     }
 }

@@ -153,12 +153,16 @@ impl ClusterView {
         let Some(slot) = slots.next() else {
             return Ok(());
         };
-        let owner = self.owner(slot).ok_or(Failure::UNBOUND_SLOT)?;
+        let owner = self
+            .owner(slot)
+            .ok_or(Failure::fixed("CLUSTERDOWN Hash slot not served"))?;
         if slots.any(|other| other != slot) {
-            return Err(Failure::CROSS_SLOT);
+            return Err(Failure::fixed(
+                "CROSSSLOT Keys in request don't hash to the same slot",
+            ));
         }
         if self.down {
-            return Err(Failure::CLUSTER_DOWN);
+            return Err(Failure::fixed("CLUSTERDOWN The cluster is down"));
         }
         let mut missing = false;
         if let Subject::Keys(keys) = subject {

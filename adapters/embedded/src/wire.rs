@@ -166,18 +166,12 @@ fn array_length(line: &[u8], bounds: Bounds) -> Result<usize, Failure> {
     Ok(length)
 }
 
-fn malformed(what: &str) -> Failure {
-    Failure::of(&[b"ERR Protocol error: ", what.as_bytes()])
+fn malformed(what: impl AsRef<[u8]>) -> Failure {
+    Failure::of(&[b"ERR Protocol error: ", what.as_ref()])
 }
 
 fn unexpected(wanted: &[u8], found: u8) -> Failure {
-    Failure::of(&[
-        b"ERR Protocol error: expected '",
-        wanted,
-        b"', got '",
-        &[found],
-        b"'",
-    ])
+    malformed([b"expected '", wanted, b"', got '", &[found], b"'"].concat())
 }
 
 /// Parses a number.
@@ -289,31 +283,18 @@ impl From<&'static str> for Response {
 pub(crate) struct Failure(Cow<'static, [u8]>);
 
 impl Failure {
-    pub(crate) const CLUSTER_DATABASE: Self =
-        Self::fixed("ERR SELECT is not allowed in cluster mode");
-    pub(crate) const CLUSTER_DOWN: Self = Self::fixed("CLUSTERDOWN The cluster is down");
-    pub(crate) const CROSS_SLOT: Self =
-        Self::fixed("CROSSSLOT Keys in request don't hash to the same slot");
-    pub(crate) const DATABASE_RANGE: Self = Self::fixed("ERR DB index is out of range");
-    pub(crate) const NO_AUTH: Self = Self::fixed("NOAUTH Authentication required.");
     pub(crate) const NO_CLUSTER: Self =
         Self::fixed("ERR This instance has cluster support disabled");
-    pub(crate) const NOT_A_FLOAT: Self = Self::fixed("ERR value is not a valid float");
     pub(crate) const NO_SCRIPT: Self = Self::fixed("NOSCRIPT No matching script. Please use EVAL.");
     pub(crate) const NOT_AN_INTEGER: Self =
         Self::fixed("ERR value is not an integer or out of range");
     pub(crate) const NOT_OURS: Self =
         Self::fixed("ERR this node runs scripts with the arguments of quorlock-core only");
-    pub(crate) const NOT_LOCAL: Self =
-        Self::fixed("ERR Script attempted to access a non local key in a cluster node");
     pub(crate) const OUT_OF_MEMORY: Self =
         Self::fixed("OOM command not allowed when used memory > 'maxmemory'.");
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const TRY_AGAIN: Self =
         Self::fixed("TRYAGAIN Multiple keys request during rehashing of slot");
-    pub(crate) const UNBOUND_SLOT: Self = Self::fixed("CLUSTERDOWN Hash slot not served");
-    pub(crate) const WRONG_PASSWORD: Self =
-        Self::fixed("WRONGPASS invalid username-password pair or user is disabled.");
     pub(crate) const WRONG_TYPE: Self =
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
 
@@ -336,16 +317,6 @@ impl Failure {
 
     pub(crate) fn arity(command: &str) -> Self {
         let text = format!("ERR wrong number of arguments for '{command}' command");
-        Self::of(&[text.as_bytes()])
-    }
-
-    pub(crate) fn forbidden(command: &str) -> Self {
-        let text = format!("NOPERM this user has no permissions to run the '{command}' command");
-        Self::of(&[text.as_bytes()])
-    }
-
-    pub(crate) fn expire_time(command: &str) -> Self {
-        let text = format!("ERR invalid expire time in '{command}' command");
         Self::of(&[text.as_bytes()])
     }
 
