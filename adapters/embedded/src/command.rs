@@ -344,12 +344,11 @@ pub(crate) fn slots(call: &mut Call<'_>) -> CommandResult {
         let host = Bytes::copy_from_slice(host.as_bytes());
         Response::Array(vec![Response::Bulk(host), number(*port)])
     };
-    let ranges = view.ranges().into_iter();
-    let told = ranges.map(|(slots, owner)| {
+    let ranges = view.ranges().map(|(slots, owner)| {
         let (first, last) = (number(*slots.start()), number(*slots.end()));
         Response::Array(vec![first, last, address(owner)])
     });
-    Ok(Response::Array(told.collect()))
+    Ok(Response::Array(ranges.collect()))
 }
 
 /// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last write of this connection.

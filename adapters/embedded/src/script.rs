@@ -319,8 +319,6 @@ fn compare(holder: Option<&Bytes>, owner: &Bytes) -> i64 {
 struct Survey<'r> {
     /// Locks of this owner, with the time that is left of their leases.
     own: Vec<(&'r Bytes, i64)>,
-    /// Whether at least one key does not exist.
-    missing: bool,
     /// The longest lease of the locks that other owners have; -1 if one of them never expires.
     longest: Option<i64>,
 }
@@ -329,13 +327,12 @@ impl<'r> Survey<'r> {
     fn of(run: &mut Run<'r, '_>, locks: &'r [Bytes]) -> Result<Self, Failure> {
         let mut survey = Self {
             own: Vec::new(),
-            missing: false,
             longest: None,
         };
         for lock in locks {
             let (holder, left) = (run.get(lock)?, run.pttl(lock)?);
             match compare(holder.as_ref(), run.text(1)?) {
-                0 => survey.missing = true,
+                0 => {}
                 1 => survey.own.push((lock, left)),
                 _ => {
                     let longest = survey.longest.unwrap_or(0);
@@ -377,7 +374,7 @@ fn extend(run: &mut Run<'_, '_>) -> CommandResult {
     if let Some(longest) = survey.longest {
         return Ok(run.answer((-1, longest)));
     }
-    if survey.missing {
+    if survey.own.len() < run.keys.len() {
         return Ok(run.answer((0, 0)));
     }
     for (lock, left) in survey.own {

@@ -126,14 +126,13 @@ impl ClusterView {
     }
 
     /// All ranges of slots with their owners.
-    pub(crate) fn ranges(&self) -> Vec<(RangeInclusive<u16>, &Endpoint)> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (RangeInclusive<u16>, &Endpoint)> {
         let ends = self.owners.keys().skip(1).copied();
         let ranges = self.owners.iter().zip(ends);
-        let owned = ranges.filter_map(|((first, owner), next)| {
+        ranges.filter_map(|((first, owner), next)| {
             let owner = owner.as_ref()?;
             Some((*first..=next.saturating_sub(1), owner))
-        });
-        owned.collect()
+        })
     }
 
     /// Whether the node serves a command. `asking` is true after `ASKING`. `exists` returns whether the node has a key.
