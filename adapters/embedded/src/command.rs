@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorlock_core::Endpoint;
 use quorlock_resp::Protocol;
 
-use crate::node::{ConnectionId, Node, Peer, Scope};
+use crate::node::{ConnectionId, Node, Scope, ServerSession};
 use crate::store::{Data, Expiry, Key, ListEnd};
 use crate::time::ServerTime;
 use crate::topology::PendingWait;
@@ -26,10 +26,10 @@ pub(crate) struct Call<'n> {
     pub(crate) execute: fn(&mut Call<'_>, &[Bytes]) -> CommandResult,
     /// A script has sent this command.
     pub(crate) in_script: bool,
-    /// Its sessions do not include that of the caller.
+    /// While the command runs, `session` is missing from the sessions of this node.
     pub(crate) node: &'n mut Node,
     pub(crate) now: ServerTime,
-    pub(crate) session: &'n mut Peer,
+    pub(crate) session: &'n mut ServerSession,
 }
 
 impl Call<'_> {
@@ -49,12 +49,13 @@ impl Call<'_> {
             return;
         };
         message.encode(&mut session.pushed, session.protocol);
-        self.node.told.insert(to);
+        self.node.with_messages.insert(to);
         if session.pushed.len() > self.node.config.limits.output {
             self.end(to);
         }
     }
 
+    /// Closes another connection.
     fn end(&mut self, other: ConnectionId) {
         if self.node.sessions.remove(&other).is_some() {
             self.node.closed.push_back(other);
@@ -364,8 +365,8 @@ pub(crate) fn wait(call: &mut Call<'_>, replicas: &Bytes, timeout: &Bytes) -> Co
         offset: call.session.written,
         until: (timeout > 0).then(|| call.now.after(Duration::from_millis(timeout))),
     };
-    if let Some(heard) = call.node.replication.answer(wait, call.now) {
-        return Ok(heard.into());
+    if let Some(replicas) = call.node.replication.answer(wait, call.now) {
+        return Ok(replicas.into());
     }
     call.session.waiting = Some(wait);
     Ok(Response::Sequence(Vec::new()))
@@ -398,12 +399,12 @@ pub(crate) fn sunsubscribe(call: &mut Call<'_>, channels: &[Bytes]) -> CommandRe
 
 /// `PUBLISH channel message`: answers with the number of subscribers.
 pub(crate) fn publish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> CommandResult {
-    Ok(tell(call, Scope::Everywhere, channel, message))
+    Ok(deliver(call, Scope::Everywhere, channel, message))
 }
 
 /// `SPUBLISH channel message`.
 pub(crate) fn spublish(call: &mut Call<'_>, channel: &Bytes, message: &Bytes) -> CommandResult {
-    Ok(tell(call, Scope::Slot, channel, message))
+    Ok(deliver(call, Scope::Slot, channel, message))
 }
 
 fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult {
@@ -440,16 +441,16 @@ fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult
     Ok(Response::Sequence(answers.collect()))
 }
 
-fn tell(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {
+fn deliver(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {
     let [channel_name, text] = [channel, message].map(|word| Response::Bulk(word.clone()));
-    let told = Response::Push(vec![scope.named("message"), channel_name, text]);
+    let push = Response::Push(vec![scope.named("message"), channel_name, text]);
     let others = call.node.sessions.values_mut().map(Box::as_mut);
     let sessions = others.chain([&mut *call.session]);
     let listeners: Vec<_> = sessions
         .filter_map(|it| it.channels_of(scope).contains(channel).then_some(it.id))
         .collect();
     for listener in &listeners {
-        call.push(*listener, &told);
+        call.push(*listener, &push);
     }
     listeners.len().into()
 }
@@ -482,6 +483,7 @@ pub(crate) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
 
 /// `KEYS pattern`, in alphabetical order.
 pub(crate) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
+    // as in Redis, a single star also finds the empty key
     let all = pattern.as_ref() == b"*";
     let names = call.node.store.names(call.session.database, call.now);
     let names = names.filter(|name| all || fits(pattern, name));
@@ -685,7 +687,7 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
     }
     Ok(move |current, deadline| match current {
         Expiry::At(current) => !nx && (!gt || deadline > current) && (!lt || deadline < current),
-        // for `GT` and `LT`, this is the latest expiry
+        // for `GT` and `LT`, no expiry is later than this one
         Expiry::Never => !xx && !gt,
     })
 }

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorlock_resp::encode;
 
 use crate::command::{self, Call};
-use crate::node::{ConnectionId, Node, Peer};
+use crate::node::{ConnectionId, Node, ServerSession};
 use crate::script;
 use crate::store::Key;
 use crate::time::ServerTime;
@@ -53,7 +53,7 @@ impl Node {
     fn serve(
         &mut self,
         now: ServerTime,
-        session: &mut Peer,
+        session: &mut ServerSession,
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Progress {
@@ -66,11 +66,11 @@ impl Node {
                 return Progress::Full;
             }
             if let Some(wait) = session.waiting {
-                let Some(heard) = self.replication.answer(wait, now) else {
+                let Some(replicas) = self.replication.answer(wait, now) else {
                     return Progress::Waiting;
                 };
                 session.waiting = None;
-                Response::from(heard).encode(output, session.protocol);
+                Response::from(replicas).encode(output, session.protocol);
             }
             let bounds = Bounds {
                 limits,

@@ -41,7 +41,7 @@ struct MemoryState {
     node: Node,
     now: ServerTime,
     /// Messages that the connections have not received yet.
-    told: BTreeMap<ConnectionId, BytesMut>,
+    messages: BTreeMap<ConnectionId, BytesMut>,
 }
 
 impl MemoryNode {
@@ -52,7 +52,7 @@ impl MemoryNode {
             shared: Arc::new(Mutex::new(MemoryState {
                 node: Node::new(config, now),
                 now,
-                told: BTreeMap::new(),
+                messages: BTreeMap::new(),
             })),
         }
     }
@@ -142,7 +142,7 @@ impl MemoryConnection {
         let mut shared = lock(&self.shared);
         let now = shared.now;
         self.output
-            .unsplit(shared.told.remove(&self.id).unwrap_or_default());
+            .unsplit(shared.messages.remove(&self.id).unwrap_or_default());
         let mut output = BytesMut::new();
         while shared
             .node
@@ -153,7 +153,7 @@ impl MemoryConnection {
         }
         self.output.unsplit(output);
         while let Some((subscriber, bytes)) = shared.node.poll_push() {
-            let unread = shared.told.entry(subscriber).or_default();
+            let unread = shared.messages.entry(subscriber).or_default();
             unread.unsplit(bytes);
             if unread.len() > shared.node.config.limits.output {
                 shared.node.disconnect(subscriber);
@@ -167,8 +167,8 @@ impl MemoryConnection {
     #[must_use]
     pub fn receive(&mut self) -> BytesMut {
         self.decoder.reset();
-        let told = lock(&self.shared).told.remove(&self.id);
-        self.output.unsplit(told.unwrap_or_default());
+        let messages = lock(&self.shared).messages.remove(&self.id);
+        self.output.unsplit(messages.unwrap_or_default());
         self.output.split()
     }
 
@@ -189,7 +189,7 @@ impl Drop for MemoryConnection {
     fn drop(&mut self) {
         let mut shared = lock(&self.shared);
         shared.node.disconnect(self.id);
-        shared.told.remove(&self.id);
+        shared.messages.remove(&self.id);
     }
 }
 
@@ -208,7 +208,7 @@ const ROOM: usize = 1_000;
 pub struct Sockets {
     nodes: Vec<MemoryNode>,
     open: BTreeMap<Conn, Socket>,
-    news: Vec<(Conn, SocketEvent)>,
+    events: Vec<(Conn, SocketEvent)>,
     now: Instant,
 }
 
@@ -244,7 +244,7 @@ impl Sockets {
         Self {
             nodes: (0..nodes).map(node).collect(),
             open: BTreeMap::new(),
-            news: Vec::new(),
+            events: Vec::new(),
             now: Instant::ORIGIN,
         }
     }
@@ -258,7 +258,7 @@ impl Sockets {
     /// Connects to a node. `Connected` or `Closed` follows.
     pub fn connect(&mut self, conn: Conn) {
         let node = self.nodes.get(conn.node().index());
-        let news = match node.map(MemoryNode::connect) {
+        let event = match node.map(MemoryNode::connect) {
             Some(Ok(connection)) => {
                 let room = ROOM;
                 self.open.insert(conn, Socket { connection, room });
@@ -267,7 +267,7 @@ impl Sockets {
             Some(Err(error)) => SocketEvent::Closed(error.to_string()),
             None => SocketEvent::Closed("there is no such node".into()),
         };
-        self.news.push((conn, news));
+        self.events.push((conn, event));
     }
 
     /// Closes a socket.
@@ -287,7 +287,7 @@ impl Sockets {
         socket.room -= taken.len();
         if taken.is_empty() {
             socket.room = ROOM;
-            self.news.push((conn, SocketEvent::Writable));
+            self.events.push((conn, SocketEvent::Writable));
         }
         Ok(taken.len())
     }
@@ -297,23 +297,23 @@ impl Sockets {
         self.open.retain(|conn, socket| {
             let bytes = socket.connection.receive();
             let pieces = bytes.chunks(ROOM).map(BytesMut::from);
-            self.news
+            self.events
                 .extend(pieces.map(|piece| (*conn, SocketEvent::Received(piece))));
             let is_open = socket.connection.is_open();
             if !is_open {
                 let reason = "the node has closed the connection".into();
-                self.news.push((*conn, SocketEvent::Closed(reason)));
+                self.events.push((*conn, SocketEvent::Closed(reason)));
             }
             is_open
         });
         let passed = match until {
-            Some(until) if self.news.is_empty() => until.duration_since(self.now),
+            Some(until) if self.events.is_empty() => until.duration_since(self.now),
             _ => LATENCY,
         };
         self.now += passed;
         for node in &self.nodes {
             node.advance(passed);
         }
-        core::mem::take(&mut self.news)
+        core::mem::take(&mut self.events)
     }
 }

@@ -48,11 +48,11 @@ pub struct Node {
     /// The digests of the scripts that were loaded.
     pub(crate) scripts: BTreeSet<&'static str>,
     /// Boxed, because each session is taken out of the map while it is served.
-    pub(crate) sessions: BTreeMap<ConnectionId, Box<Peer>>,
+    pub(crate) sessions: BTreeMap<ConnectionId, Box<ServerSession>>,
     pub(crate) started: ServerTime,
     pub(crate) store: Store,
     /// Connections with messages for [`Node::poll_push`].
-    pub(crate) told: BTreeSet<ConnectionId>,
+    pub(crate) with_messages: BTreeSet<ConnectionId>,
 }
 
 /// Whether a node keeps its keys when it restarts.
@@ -89,7 +89,7 @@ impl Node {
             sessions: BTreeMap::new(),
             started: now,
             store: Store::new(config.limits),
-            told: BTreeSet::new(),
+            with_messages: BTreeSet::new(),
             config,
         }
     }
@@ -127,7 +127,7 @@ impl Node {
         }
         let id = self.next_id;
         self.next_id = ConnectionId(id.0.saturating_add(1));
-        let session = Peer::new(id, self.config.password.is_none());
+        let session = ServerSession::new(id, self.config.password.is_none());
         self.sessions.insert(id, Box::new(session));
         Ok(id)
     }
@@ -147,7 +147,7 @@ impl Node {
     /// everything that the node has sent on that connection before. If a client does not read its messages, the node closes
     /// the connection at [`ServerLimits::output`](crate::ServerLimits::output).
     pub fn poll_push(&mut self) -> Option<(ConnectionId, BytesMut)> {
-        while let Some(connection) = self.told.pop_first() {
+        while let Some(connection) = self.with_messages.pop_first() {
             let session = self.sessions.get_mut(&connection);
             let bytes = session.map(|session| session.pushed.split());
             if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) {
@@ -163,7 +163,7 @@ impl Node {
         self.sessions.contains_key(&connection)
     }
 
-    /// Counts what a command or the host has just changed, so that replicas get it.
+    /// Counts what a command or the caller has just changed, so that replicas get it.
     pub(crate) fn count_change(&mut self) {
         if self.store.take_changed() {
             self.replication.write();
@@ -255,9 +255,9 @@ impl Node {
             for name in lost {
                 session.slot_channels.remove(&name);
                 let left = session.slot_channels.len();
-                let told = Scope::Slot.confirm("unsubscribe", Some(name), left);
-                told.encode(&mut session.pushed, session.protocol);
-                self.told.insert(*id);
+                let message = Scope::Slot.confirm("unsubscribe", Some(name), left);
+                message.encode(&mut session.pushed, session.protocol);
+                self.with_messages.insert(*id);
             }
         }
         self.store.retain(|key| view.keeps(HashSlot::of(&key.name)));
@@ -337,7 +337,7 @@ impl Node {
     pub fn let_replicas_lag(&mut self) {
         if let ReplicaProgress::InSync(replicas) = self.replication {
             self.replication = ReplicaProgress::Lagging {
-                heard: vec![Offset::default(); replicas.into()],
+                acked: vec![Offset::default(); replicas.into()],
                 written: Offset::default(),
             };
         }
@@ -352,10 +352,10 @@ impl Node {
     /// Reports that a replica (counted from 0) has all changes of this incarnation up to `offset`. Ignores an unknown
     /// replica or an older position.
     pub fn handle_replica_ack(&mut self, replica: usize, offset: Offset) {
-        if let ReplicaProgress::Lagging { heard, .. } = &mut self.replication
-            && let Some(heard) = heard.get_mut(replica)
+        if let ReplicaProgress::Lagging { acked, .. } = &mut self.replication
+            && let Some(acked) = acked.get_mut(replica)
         {
-            *heard = offset.max(*heard);
+            *acked = offset.max(*acked);
         }
     }
 
@@ -416,7 +416,7 @@ impl Scope {
 
 /// The state of one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Peer {
+pub(crate) struct ServerSession {
     /// The node serves the next command even if its slot is still moving here.
     pub(crate) asking: bool,
     pub(crate) authenticated: bool,
@@ -440,7 +440,7 @@ pub(crate) struct Peer {
     pub(crate) waiting: Option<PendingWait>,
 }
 
-impl Peer {
+impl ServerSession {
     fn new(id: ConnectionId, authenticated: bool) -> Self {
         Self {
             asking: false,

@@ -15,7 +15,7 @@ use crate::command::{Call, is_flush_mode};
 use crate::store::{Data, Expiry};
 use crate::wire::{CommandResult, Failure, Response, integer};
 
-/// The member of a set of counters that stands for each counter that the set lacks.
+/// A member of a set of counters. If a lock has no counter in the set, the score of this member counts instead.
 const FLOOR: &[u8] = b"floor";
 
 /// A script, and the Rust function for it.
@@ -92,7 +92,7 @@ pub(crate) fn load(call: &mut Call<'_>, text: &Bytes) -> CommandResult {
     Ok(script.sha.into())
 }
 
-/// The keys in the arguments of `EVAL` or `EVALSHA`. None if the arguments are not valid.
+/// The keys in the arguments of `EVAL` or `EVALSHA`. Empty if the arguments are not valid.
 pub(crate) fn keys(arguments: &[Bytes]) -> &[Bytes] {
     let [_, keys, rest @ ..] = arguments else {
         return &[];
@@ -100,7 +100,7 @@ pub(crate) fn keys(arguments: &[Bytes]) -> &[Bytes] {
     split(keys, rest).map_or(&[], |(keys, _)| keys)
 }
 
-/// Splits the arguments after the number of keys into keys and others.
+/// Splits `rest` into keys and other arguments. `keys` is the number of keys.
 fn split<'a>(keys: &[u8], rest: &'a [Bytes]) -> Result<(&'a [Bytes], &'a [Bytes]), Failure> {
     let keys = integer(keys).ok_or(Failure::NOT_AN_INTEGER)?;
     if keys < 0 {
@@ -136,7 +136,7 @@ struct Run<'r, 'n> {
 }
 
 /// The code and the value of a reply. The code 1 means success; all others are refusals.
-type RefusalCode = (i64, i64);
+type CodeAndValue = (i64, i64);
 
 impl<'r, 'n> Run<'r, 'n> {
     fn new(call: &'r mut Call<'n>, keys: &'r [Bytes], arguments: &'r [Bytes]) -> Self {
@@ -171,6 +171,7 @@ impl<'r, 'n> Run<'r, 'n> {
         self.call.now.as_micros().cast_signed()
     }
 
+    /// `redis.call` of the scripts.
     fn redis(&mut self, words: &[&[u8]]) -> CommandResult {
         let words: Vec<Bytes> = words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         (self.call.execute)(self.call, &words)
@@ -222,7 +223,7 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// `refuse_command` of the scripts. `armed` is the number of the key that shows whether the node is armed.
-    fn refuse_command(&mut self, armed: usize) -> Result<Option<RefusalCode>, Failure> {
+    fn refuse_command(&mut self, armed: usize) -> Result<Option<CodeAndValue>, Failure> {
         if let Some(text) = self.optional(4)
             && self.get(self.key(armed)?)?.as_ref() != Some(text)
         {
@@ -233,7 +234,7 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// `refuse_token` of the scripts.
-    fn refuse_token(&mut self, locks: usize) -> Result<Option<RefusalCode>, Failure> {
+    fn refuse_token(&mut self, locks: usize) -> Result<Option<CodeAndValue>, Failure> {
         if self.optional(5).is_none() {
             return Ok(None);
         }
@@ -292,7 +293,7 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// The reply: `{code, value, clock of the server}`.
-    fn answer(&self, (code, value): RefusalCode) -> Response {
+    fn answer(&self, (code, value): CodeAndValue) -> Response {
         Response::Array([code, value, self.us()].map(Response::Integer).into())
     }
 
@@ -511,18 +512,18 @@ struct QueueEntry<'q> {
 }
 
 /// The length of a place.
-const PLACE: usize = 83;
+const PLACE_LENGTH: usize = 83;
 /// The length of the name of a waiting client.
-const WAITER: usize = 66;
+const WAITER_LENGTH: usize = 66;
 /// The most places in a queue.
-const MOST: usize = 256;
+const MOST_PLACES: usize = 256;
 
 fn places(queue: &[u8]) -> impl Iterator<Item = QueueEntry<'_>> {
-    queue.chunks(PLACE).map(|text| QueueEntry {
+    queue.chunks(PLACE_LENGTH).map(|text| QueueEntry {
         text,
-        waiter: text.get(..WAITER).unwrap_or(text),
+        waiter: text.get(..WAITER_LENGTH).unwrap_or(text),
         ends: text
-            .get(WAITER + 1..)
+            .get(WAITER_LENGTH + 1..)
             .and_then(|digits| core::str::from_utf8(digits).ok()?.parse().ok())
             .unwrap_or(0),
     })
@@ -603,7 +604,8 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
         run.take(lock)?;
         return Ok(run.granted());
     }
-    if !waiter.is_empty() && !renew_place(run, queue, &text, waiter)? && others.len() < MOST {
+    if !waiter.is_empty() && !renew_place(run, queue, &text, waiter)? && others.len() < MOST_PLACES
+    {
         join_queue(run, queue, &others, waiter, run.number(9)?);
     }
     Ok(run.answer(match first {
@@ -625,7 +627,7 @@ fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {
     if released == 1 {
         run.redis(&[b"DEL", lock])?;
     }
-    if let Some(joins) = run.optional(3).filter(|_| others.len() < MOST) {
+    if let Some(joins) = run.optional(3).filter(|_| others.len() < MOST_PLACES) {
         join_queue(run, queue, &others, joins, run.number(4)?);
         if first.is_none_or(|first| **joins < *first) {
             return Ok(released.into());

@@ -48,7 +48,7 @@ struct ServerState {
     /// Wakes the connections when the node thaws or stops.
     thawed: Arc<Condvar>,
     /// The next reply will end in the middle.
-    cuts: bool,
+    cuts_reply: bool,
 }
 
 const CHUNK: usize = 16 * 1024;
@@ -77,7 +77,7 @@ impl Server {
             stopping: false,
             frozen: false,
             thawed: Arc::default(),
-            cuts: false,
+            cuts_reply: false,
         }));
         let acceptor = thread::Builder::new()
             .name(format!("quorlock-embedded {}", address.port()))
@@ -119,7 +119,7 @@ impl Server {
 
     /// Closes a connection in the middle of the next reply.
     pub fn cut_next_reply(&self) {
-        lock(&self.shared).cuts = true;
+        lock(&self.shared).cuts_reply = true;
     }
 
     /// Closes all connections and ends their threads. Dropping the server does the same.
@@ -266,7 +266,7 @@ impl ServerState {
         let before = pending.bytes.len();
         let progress = self.node.handle_input(now, id, input, &mut pending.bytes);
         let written = pending.bytes.len() - before;
-        let is_cut = written > 0 && core::mem::take(&mut self.cuts);
+        let is_cut = written > 0 && core::mem::take(&mut self.cuts_reply);
         if is_cut {
             pending.bytes.truncate(before + written / 2);
         }
@@ -311,10 +311,10 @@ struct Outbox {
     socket: TcpStream,
     pending: Mutex<Unwritten>,
     /// Wakes the second thread.
-    news: Condvar,
+    wakeup: Condvar,
     /// Locked while bytes are written, to keep them in order.
     writing: Mutex<()>,
-    carrier: Mutex<Option<JoinHandle<()>>>,
+    writer: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Debug, Default)]
@@ -328,9 +328,9 @@ impl Outbox {
         Self {
             socket,
             pending: Mutex::default(),
-            news: Condvar::new(),
+            wakeup: Condvar::new(),
             writing: Mutex::new(()),
-            carrier: Mutex::new(None),
+            writer: Mutex::new(None),
         }
     }
 
@@ -343,7 +343,7 @@ impl Outbox {
         if full || !self.start_writer(id) {
             self.end();
         }
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Writes all output.
@@ -365,35 +365,35 @@ impl Outbox {
     fn end(&self) {
         let _ = self.socket.shutdown(Shutdown::Both);
         lock(&self.pending).ended = true;
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Waits for the second thread to end. Call [`end`](Self::end) before.
     fn join(&self) {
-        let carrier = lock(&self.carrier).take();
-        if let Some(carrier) = carrier {
+        let writer = lock(&self.writer).take();
+        if let Some(writer) = writer {
             // an error means that the thread has panicked, and the panic was printed
-            let _ = carrier.join();
+            let _ = writer.join();
         }
     }
 
     /// Starts the second thread if it is not running. False if the system has no thread left.
     fn start_writer(self: &Arc<Self>, id: ConnectionId) -> bool {
-        let mut carrier = lock(&self.carrier);
-        if carrier.is_none() {
+        let mut writer = lock(&self.writer);
+        if writer.is_none() {
             let outbox = Arc::clone(self);
             let name = format!("quorlock-embedded messages {id}");
             let thread = thread::Builder::new().name(name);
-            *carrier = thread.spawn(move || outbox.carry()).ok();
+            *writer = thread.spawn(move || outbox.write_until_end()).ok();
         }
-        carrier.is_some()
+        writer.is_some()
     }
 
     /// The second thread: writes until the connection ends.
-    fn carry(&self) {
+    fn write_until_end(&self) {
         loop {
             let is_idle = |pending: &mut Unwritten| pending.bytes.is_empty() && !pending.ended;
-            let woken = self.news.wait_while(lock(&self.pending), is_idle);
+            let woken = self.wakeup.wait_while(lock(&self.pending), is_idle);
             let pending = woken.unwrap_or_else(PoisonError::into_inner);
             if pending.ended {
                 return;
@@ -406,7 +406,8 @@ impl Outbox {
     }
 }
 
-/// A panic of another thread can't have left a change half done, because neither the node nor this code panics.
+/// Locks a mutex, even a poisoned one. A panic of another thread can't have left a change half done, because neither the node
+/// nor this code panics.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

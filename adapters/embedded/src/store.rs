@@ -16,7 +16,7 @@ pub(crate) enum Expiry {
 }
 
 impl Expiry {
-    pub(crate) fn is_past(self, now: ServerTime) -> bool {
+    fn is_past(self, now: ServerTime) -> bool {
         match self {
             Self::At(deadline) => now.as_millis() > deadline,
             Self::Never => false,
@@ -35,7 +35,7 @@ pub(crate) enum Data {
 }
 
 /// The memory that a key or an element counts for, besides its contents.
-pub(crate) const OVERHEAD: usize = 64;
+const OVERHEAD: usize = 64;
 
 impl Data {
     /// The name of the type, as in `TYPE`.
@@ -48,7 +48,7 @@ impl Data {
     }
 
     /// The memory that the value counts for in [`ServerLimits::memory`](crate::ServerLimits::memory).
-    pub(crate) fn size(&self) -> usize {
+    fn size(&self) -> usize {
         match self {
             Self::List(elements) => elements
                 .iter()

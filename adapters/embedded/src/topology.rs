@@ -210,7 +210,7 @@ impl Offset {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ReplicaProgress {
     /// The caller reports the progress of each replica.
-    Lagging { heard: Vec<Offset>, written: Offset },
+    Lagging { acked: Vec<Offset>, written: Offset },
     /// This many replicas, which are always up to date. Changes are not counted, so that nodes with the same keys are equal.
     InSync(u8),
 }
@@ -242,16 +242,17 @@ impl ReplicaProgress {
         }
     }
 
-    /// The answer to a `WAIT`; `None` if it must still wait. It never waits for more replicas than the node has.
+    /// How many replicas have reached the position of a `WAIT`; `None` if it must still wait. It never waits for more replicas than
+    /// the node has.
     pub(crate) fn answer(&self, wait: PendingWait, now: ServerTime) -> Option<usize> {
-        let (there, heard) = match self {
-            Self::Lagging { heard, .. } => {
-                let there = heard.iter().filter(|heard| **heard >= wait.offset);
-                (heard.len(), there.count())
+        let (all, reached) = match self {
+            Self::Lagging { acked, .. } => {
+                let reached = acked.iter().filter(|it| **it >= wait.offset);
+                (acked.len(), reached.count())
             }
             Self::InSync(replicas) => (usize::from(*replicas), usize::from(*replicas)),
         };
         let late = wait.until.is_some_and(|until| until <= now);
-        (heard >= wait.replicas || wait.replicas > there || late).then_some(heard)
+        (reached >= wait.replicas || wait.replicas > all || late).then_some(reached)
     }
 }
