@@ -188,8 +188,8 @@ const SCRIPT: &[CommandSpec] = &[
 /// Runs a request, which is the name of a command and its arguments.
 fn execute(call: &mut Call<'_>, request: &[Bytes]) -> CommandResult {
     let (name, arguments) = request.split_first().ok_or(Failure::SYNTAX)?;
-    let (name, handler) = find(COMMANDS, name)
-        .ok_or_else(|| Failure::unknown_command(name, arguments.iter().map(AsRef::as_ref)))?;
+    let (name, handler) =
+        find(COMMANDS, name).ok_or_else(|| Failure::unknown_command(name, arguments))?;
     let (Handler::Group(members), [member, arguments @ ..]) = (handler, arguments) else {
         return run(call, name, handler, arguments);
     };

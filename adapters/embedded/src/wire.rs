@@ -328,17 +328,14 @@ impl Failure {
 
     /// Quotes the name, and all arguments that begin within 128 bytes. Each is cut at its first NUL, because Redis uses a C
     /// format string.
-    pub(crate) fn unknown_command<'a>(
-        name: &[u8],
-        arguments: impl IntoIterator<Item = &'a [u8]>,
-    ) -> Self {
+    pub(crate) fn unknown_command(name: &[u8], arguments: &[impl AsRef<[u8]>]) -> Self {
         let mut quoted = Vec::new();
         for argument in arguments {
             let Some(room) = QUOTED.checked_sub(quoted.len()).filter(|&room| room > 0) else {
                 break;
             };
             quoted.push(b'\'');
-            quoted.extend_from_slice(quote(argument, room));
+            quoted.extend_from_slice(quote(argument.as_ref(), room));
             quoted.extend_from_slice(b"' ");
         }
         let name = quote(name, QUOTED);
@@ -509,7 +506,7 @@ mod tests {
 
     #[test]
     fn quotes_what_the_client_said_on_one_line() {
-        let failure = Failure::unknown_command(b"f\r\nx\0y", [b"a\nb".as_slice(), b"c\0d"]);
+        let failure = Failure::unknown_command(b"f\r\nx\0y", &[b"a\nb".as_slice(), b"c\0d"]);
         assert_eq!(
             failure.text(),
             b"ERR unknown command 'f  x', with args beginning with: 'a b' 'c' "
@@ -526,7 +523,7 @@ mod tests {
     fn quotes_no_more_than_redis_does() {
         // measured on Redis 7.0.15: 100 times 'a', then 25 times 'b'
         let (a, b) = ([b'a'; 100], [b'b'; 100]);
-        let failure = Failure::unknown_command(&[b'f'; 200], [a.as_slice(), &b, b"never"]);
+        let failure = Failure::unknown_command(&[b'f'; 200], &[a.as_slice(), &b, b"never"]);
         let expected = format!(
             "ERR unknown command '{}', with args beginning with: '{}' '{}' ",
             "f".repeat(128),
