@@ -145,8 +145,7 @@ impl Drop for Server {
         // closing the connections frees some.
         for _ in 0..WAKE_TRIES {
             if acceptor.is_finished() || TcpStream::connect_timeout(&self.address, PAUSE).is_ok() {
-                // an error means that the thread has panicked, and the panic was printed
-                let _ = acceptor.join();
+                join(acceptor);
                 return;
             }
             thread::sleep(PAUSE);
@@ -170,10 +169,7 @@ fn accept(listener: &TcpListener, shared: &Arc<Mutex<ServerState>>) {
             Err(_) => thread::sleep(PAUSE),
         }
     }
-    for worker in workers {
-        // an error means that the thread has panicked, and the panic was printed
-        let _ = worker.join();
-    }
+    workers.into_iter().for_each(join);
 }
 
 /// Starts a thread for a connection, or refuses it with an error reply.
@@ -296,6 +292,12 @@ impl ServerState {
     }
 }
 
+/// Waits for a thread to end.
+fn join(thread: JoinHandle<()>) {
+    // an error means that the thread has panicked, and the panic was printed
+    let _ = thread.join();
+}
+
 fn forget(shared: &Mutex<ServerState>, id: ConnectionId) {
     let mut shared = lock(shared);
     shared.node.disconnect(id);
@@ -372,8 +374,7 @@ impl Outbox {
     fn join(&self) {
         let writer = lock(&self.writer).take();
         if let Some(writer) = writer {
-            // an error means that the thread has panicked, and the panic was printed
-            let _ = writer.join();
+            join(writer);
         }
     }
 
