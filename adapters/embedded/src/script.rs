@@ -419,7 +419,8 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
 fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
     let lock = run.key(1)?;
     let (owner, left) = (run.get(lock)?, run.pttl(lock)?);
-    let owner = owner.map_or(Response::Null, Response::Bulk);
+    let start = |owner: Bytes| Response::Bulk(owner.slice(..owner.len().min(1_024)));
+    let owner = owner.map_or(Response::Null, start);
     Ok(Response::Array(vec![owner, left.into()]))
 }
 

@@ -92,7 +92,8 @@ pub enum ReleaseReply {
 /// The lock that a node stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StoredLock {
-    /// The value of the key: an [`Owner`](crate::Owner) as text, or the text of another program. `None` if there is no key.
+    /// The value of the key: an [`Owner`](crate::Owner) as text, or the first 1,024 bytes of the text of another program. `None`
+    /// if there is no key.
     pub owner: Option<Bytes>,
     /// The time until the key expires; `None` if it never does or there is no key.
     pub left: Option<Duration>,

@@ -69,7 +69,7 @@ pub const HANDOVER: Script = Script {
 
 /// Reads the owner of a lock.
 pub const INSPECT: Script = Script {
-    sha: "538dda9e03b7a834185e287eda6089dda2a15b26",
+    sha: "9ffe87f9b868909a199a9eecc0df8f0563c26423",
     text: include_str!("inspect.lua"),
 };
 

@@ -10,7 +10,7 @@
 use core::time::Duration;
 
 use quorlock_core::server::script::RELEASE;
-use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Problem, RestartCheck};
+use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Holder, Problem, RestartCheck};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
@@ -21,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
+    a_long_value_of_another_program_does_not_end_the_connection,
     a_release_deletes_and_reports_only_our_keys,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
@@ -30,6 +31,17 @@ fn client(url: &str, fencing: Fencing) -> Client {
     let builder = deployed(quorlock_smol::builder()).restart_check(RestartCheck::Off);
     let builder = builder.fencing(fencing).nodes([url]).unwrap();
     builder.build().unwrap()
+}
+
+/// The value is longer than any reply that the client accepts.
+fn a_long_value_of_another_program_does_not_end_the_connection(plain: &Options) {
+    let server = Server::start(plain);
+    Connection::to(&server).order(&["SET", "picture", &"x".repeat(2 << 20)]);
+    let client = client(&server.url(), Fencing::On);
+    smol::block_on(client.ready(PATIENCE)).unwrap();
+    let found = smol::block_on(client.inspect("picture")).unwrap();
+    let (owner, left) = ("x".repeat(1_024).into(), None);
+    assert_eq!(found.holder, Holder::Held { owner, left });
 }
 
 /// The client uses one script for the release, and none to acquire.
