@@ -30,8 +30,9 @@ impl CoreClient {
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
 
-    /// Goes back to the seeds if the maps have long named the same primaries, and the client reaches at most half of the slots. These
-    /// maps may come from a node that is cut off from its cluster. Returns the seeds that must stay although they have no slots.
+    /// Goes back to the seeds if the maps have long named the same primaries, and at most half of the slots are on nodes that
+    /// serve the client. These maps may come from a node that is cut off from its cluster. Returns the seeds that must stay
+    /// although they have no slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
     fn find_seeds_if_stuck(&mut self, primaries: NodeSet, reaches_most: bool) -> NodeSet {
@@ -198,8 +199,9 @@ impl CoreClient {
         }
         let primaries = map.nodes();
         let mut whole = map.is_whole();
-        let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(ready));
         if !primaries.is_empty() {
+            let serving = ready.difference(self.cluster.in_trouble);
+            let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(serving));
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.locks.set_slots(map);
             let others = self.nodes().difference(primaries.union(seeds));

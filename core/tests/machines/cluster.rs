@@ -486,8 +486,7 @@ fn a_map_of_unknown_nodes_counts_if_there_is_no_other() {
     }
 }
 
-/// `a` has left the cluster long ago. The other primaries in its map are dead, or were reset. The second case needs `s` to be
-/// asked before `a`: otherwise the map of `a` drops that seed again.
+/// `a` has left the cluster long ago. The other primaries in its map are dead, or were reset.
 #[test]
 fn a_client_with_a_stale_first_map_believes_its_other_seed() {
     for others in [None, Some(World::slots(&[]))] {
@@ -500,6 +499,24 @@ fn a_client_with_a_stale_first_map_believes_its_other_seed() {
         });
         assert_eq!(world.client.nodes(), world.node("s").into(), "{tried:?}");
     }
+}
+
+/// `a` was reset, `b` is cut off and has the old map, and `c` is dead. The client asks `b` before its seed.
+#[test]
+fn a_stale_map_does_not_drop_a_seed_that_was_not_asked_yet() {
+    let mut world = World::new(&["s"]);
+    world.connect("s");
+    world.to(0);
+    world.wants();
+    world.sent("s");
+    world.receive("s", &map_with_ids("a1 b2 c3"));
+    let tried = run_with_maps(&mut world, |host| match host {
+        "a" => Some(World::slots(&[])),
+        "b" => Some(map_with_ids("a1 b2 c3")),
+        "s" => Some(map_with_ids("s9")),
+        _ => None,
+    });
+    assert_eq!(world.client.nodes(), world.node("s").into(), "{tried:?}");
 }
 
 /// `a` was removed, and has become a cluster of its own. It must not get the last word only because it is a seed.
