@@ -162,14 +162,16 @@ impl CoreClient {
         SlotsReply::default()
     }
 
-    /// A node has answered the question for the slots. `reply` is empty if the answer has no usable map.
-    pub(super) fn on_slots(&mut self, node: NodeId, reply: SlotsReply) {
+    /// A node has answered the question for the slots, which was `sent` at this time. `reply` is empty if it has no usable map.
+    pub(super) fn on_slots(&mut self, node: NodeId, sent: Instant, reply: SlotsReply) {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
-        // the client has asked another node since, which may know more; but all locks wait for the first map
         let is_first = cluster.primaries.is_empty() && !reply.ranges.is_empty();
+        let is_newer = cluster.map_asked_at < sent && !reply.ranges.is_empty();
+        // The client may have asked another node since. The map counts until that node answers: if the nodes are far away and slots
+        // keep moving, there is always a later question.
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
-        if is_overtaken && !is_first {
+        if is_overtaken && !is_first && !is_newer {
             return;
         }
         // A seed may be cut off from the cluster. So ignore its map while the client holds a lock and can reach a primary.
@@ -203,6 +205,7 @@ impl CoreClient {
             let serving = ready.difference(self.cluster.in_trouble);
             let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(serving));
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
+            self.cluster.map_asked_at = sent;
             self.locks.set_slots(map);
             let others = self.nodes().difference(primaries.union(seeds));
             if !is_old {

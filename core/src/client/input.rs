@@ -85,9 +85,9 @@ impl CoreClient {
             // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
-        if let Some(reply) = found.slots {
+        if let Some((sent, reply)) = found.slots {
             let reply = self.check_map(node, reply);
-            self.on_slots(node, reply);
+            self.on_slots(node, sent, reply);
         }
     }
 
@@ -130,8 +130,8 @@ struct Found {
     redirects: Vec<(CommandId, Redirect)>,
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
-    /// The answer to the question for the slots; empty if it could not be read.
-    slots: Option<SlotsReply>,
+    /// When the question for the slots was sent, and its reply, which is empty if it could not be read.
+    slots: Option<(Instant, SlotsReply)>,
     /// The node is of no use for a while.
     outage: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -193,10 +193,9 @@ impl Reader<'_> {
                     None => {}
                 }
             }
-            Received::Reply(NodeRequest::Slots, value, _) => {
-                self.found.slots = self
-                    .endpoint
-                    .map(|asked| slots_reply::read(value, asked).unwrap_or_default());
+            Received::Reply(NodeRequest::Slots, value, sent) => {
+                let read = |asked| slots_reply::read(value, asked).unwrap_or_default();
+                self.found.slots = self.endpoint.map(|asked| (sent, read(asked)));
             }
         }
     }

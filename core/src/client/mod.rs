@@ -837,7 +837,7 @@ impl CoreClient {
                         self.fail_command(node, command, CommandError::ConnectionLost);
                     }
                 }
-                NodeRequest::Slots => self.on_slots(node, SlotsReply::default()),
+                NodeRequest::Slots => self.on_slots(node, Instant::ORIGIN, SlotsReply::default()),
             }
         }
     }

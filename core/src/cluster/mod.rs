@@ -33,6 +33,8 @@ pub(crate) struct Cluster {
     pub(crate) importing: BTreeMap<NodeId, Instant>,
     /// The node that was last asked for the map, and when.
     pub(crate) asked: Option<(NodeId, Instant)>,
+    /// When the client asked for the map that it uses.
+    pub(crate) map_asked_at: Instant,
     /// When the client asks for the map next.
     pub(crate) due: Instant,
     /// Something has changed since the client asked.
@@ -55,6 +57,7 @@ impl Cluster {
             ignored_maps: 0,
             importing: BTreeMap::new(),
             asked: None,
+            map_asked_at: Instant::ORIGIN,
             due: Instant::NEVER,
             wanted: false,
             attempts: 0,

@@ -1,6 +1,7 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
 use core::cell::Cell;
+use std::collections::VecDeque;
 
 use quorlock_core::{
     AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
@@ -191,6 +192,42 @@ fn the_slot_map_is_requested_once_in_each_first_pause() {
     }
     // once in 50 ms, although slots move a thousand times
     assert!((2..=20).contains(&maps), "{maps} maps");
+}
+
+/// All slots of `b` have moved to `a`, and both nodes are 80 ms away. Each lock brings a `MOVED` for another slot. So the client
+/// asks the next node for the map before the last one has answered.
+#[test]
+fn a_map_counts_although_the_client_has_asked_another_node_since() {
+    let mut world = World::halves();
+    let keys = (0..).map(|number| format!("key {number}"));
+    let mut keys = keys.filter(|key| HashSlot::of(key.as_bytes()).number() > 8_191);
+    let mut replies: VecDeque<(u64, &str, String)> = VecDeque::new();
+    for now in (2_000..2_500).step_by(10) {
+        world.to(now);
+        while replies.front().is_some_and(|(at, ..)| *at <= now) {
+            let (_, host, reply) = replies.pop_front().unwrap();
+            world.receive(host, &reply);
+        }
+        if world.client.voters(b"foo") == Some(world.node("a").into()) {
+            return;
+        }
+        let request = AcquireRequest::new(keys.next().unwrap(), Ttl::from_millis(10_000));
+        world.client.acquire(world.now, request).unwrap();
+        for host in ["a", "b"] {
+            for command in commands(world.sent(host).as_bytes()) {
+                let reply = match (host, &command[..]) {
+                    (_, [_, _]) => World::slots(&[(0, 16_383, "a")]),
+                    ("a", _) => DONE.to_owned(),
+                    _ => format!(
+                        "-MOVED {} a:1\r\n",
+                        HashSlot::of(command[3].as_bytes()).number()
+                    ),
+                };
+                replies.push_back((now + 80, host, reply));
+            }
+        }
+    }
+    panic!("the client has dropped all maps");
 }
 
 #[test]
