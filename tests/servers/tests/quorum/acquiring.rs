@@ -26,11 +26,12 @@ on_both_adapters!(
 
 const ROUNDS: usize = 200;
 
-/// The medians of the times to acquire and to release.
-async fn pace(client: &Client) -> (Duration, Duration) {
-    let mut acquire = Vec::new();
-    let mut release = Vec::new();
-    for _ in 0..ROUNDS {
+/// The times to acquire and to release.
+type Times = (Vec<Duration>, Vec<Duration>);
+
+/// Acquires and releases a lock again and again, and adds the times.
+async fn pace(client: &Client, rounds: usize, (acquire, release): &mut Times) {
+    for _ in 0..rounds {
         let start = Instant::now();
         let guard = client
             .lock("pace")
@@ -47,7 +48,10 @@ async fn pace(client: &Client) -> (Duration, Duration) {
             "{released}"
         );
     }
-    (median(&acquire), median(&release))
+}
+
+fn medians((acquire, release): &Times) -> (Duration, Duration) {
+    (median(acquire), median(release))
 }
 
 fn one_frozen_server_does_not_set_the_pace<A: Adapter>() {
@@ -55,11 +59,16 @@ fn one_frozen_server_does_not_set_the_pace<A: Adapter>() {
     A::run(async {
         let client = A::builder().nodes(fleet.urls()).unwrap().build().unwrap();
         all_ready::<A>(&client).await;
-        pace(&client).await; // warm
-        let all = pace(&client).await;
-        fleet[2].pause();
-        let four = pace(&client).await;
-        fleet[2].resume();
+        pace(&client, ROUNDS, &mut Times::default()).await; // warm
+        let (mut all, mut four) = Default::default();
+        // both take turns, so that other tests disturb them alike
+        for _ in 0..10 {
+            pace(&client, ROUNDS / 10, &mut all).await;
+            fleet[2].pause();
+            pace(&client, ROUNDS / 10, &mut four).await;
+            fleet[2].resume();
+        }
+        let (all, four) = (medians(&all), medians(&four));
         println!(
             "{}: acquire {:?} with five, {:?} with one frozen",
             A::NAME,
@@ -84,7 +93,9 @@ fn two_frozen_servers_leave_a_quorum<A: Adapter>() {
         all_ready::<A>(&client).await;
         fleet[0].pause();
         fleet[4].pause();
-        let three = pace(&client).await;
+        let mut three = Times::default();
+        pace(&client, ROUNDS, &mut three).await;
+        let three = medians(&three);
         println!(
             "{}: acquire {:?}, release {:?} with two frozen",
             A::NAME,
