@@ -149,11 +149,13 @@ impl CoreClient {
         if !reply.ranges.is_empty() {
             if cluster.believes(node, is_seed, &reply, !others.is_empty()) {
                 cluster.in_trouble.remove(node);
+                cluster.without_map.remove(node);
                 cluster.ignored_maps = 0;
                 return reply;
             }
             cluster.ignored_maps += 1;
         }
+        cluster.without_map.insert(node);
         // ask the other primaries first, because a seed may have left the cluster long ago
         let is_repeated = !cluster.in_trouble.insert(node);
         if others.is_empty() || is_repeated {
@@ -162,16 +164,18 @@ impl CoreClient {
         SlotsReply::default()
     }
 
-    /// A node has answered the question for the slots, which was `sent` at this time. `reply` is empty if it has no usable map.
+    /// A node has answered the question for the slots. `reply` is empty if it has no usable map. Otherwise `sent` is the time of
+    /// the question.
     pub(super) fn on_slots(&mut self, node: NodeId, sent: Instant, reply: SlotsReply) {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
         let is_first = cluster.primaries.is_empty() && !reply.ranges.is_empty();
         let is_newer = cluster.map_asked_at < sent && !reply.ranges.is_empty();
-        // The client may have asked another node since. The map counts until that node answers: if the nodes are far away and slots
-        // keep moving, there is always a later question.
+        let is_older = sent < cluster.map_asked_at && !reply.ranges.is_empty();
+        // Use a newer map although the client has asked another node since. If the nodes are far away and slots keep moving, a
+        // later question is always open.
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
-        if is_overtaken && !is_first && !is_newer {
+        if is_older || is_overtaken && !is_first && !is_newer {
             return;
         }
         // A seed may be cut off from the cluster. So ignore its map while the client holds a lock and can reach a primary.
@@ -202,7 +206,7 @@ impl CoreClient {
         let primaries = map.nodes();
         let mut whole = map.is_whole();
         if !primaries.is_empty() {
-            let serving = ready.difference(self.cluster.in_trouble);
+            let serving = ready.difference(self.cluster.without_map);
             let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(serving));
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.cluster.map_asked_at = sent;
@@ -283,6 +287,7 @@ impl CoreClient {
             self.locks.cx.remove_node(node);
             self.cluster.doubtful.remove(node);
             self.cluster.in_trouble.remove(node);
+            self.cluster.without_map.remove(node);
         }
         all
     }

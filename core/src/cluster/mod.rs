@@ -27,6 +27,8 @@ pub(crate) struct Cluster {
     pub(crate) ids: BTreeSet<Vec<u8>>,
     /// Nodes that have answered `CLUSTERDOWN` or no usable map since their last usable one.
     pub(crate) in_trouble: NodeSet,
+    /// Nodes whose last map was not usable. `CLUSTERDOWN` does not count here: after an outage, the client asks only one node.
+    pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.
     pub(crate) ignored_maps: usize,
     /// Nodes that `ASK` has named, and until when they may have one of our keys. Such a node may have no slot yet.
@@ -54,6 +56,7 @@ impl Cluster {
             primaries: NodeSet::EMPTY,
             ids: BTreeSet::new(),
             in_trouble: NodeSet::EMPTY,
+            without_map: NodeSet::EMPTY,
             ignored_maps: 0,
             importing: BTreeMap::new(),
             asked: None,

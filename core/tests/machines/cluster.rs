@@ -230,6 +230,31 @@ fn a_map_counts_although_the_client_has_asked_another_node_since() {
     panic!("the client has dropped all maps");
 }
 
+/// The first node answers so late that the client has asked it again, and has got a newer map from the second node.
+#[test]
+fn a_late_map_does_not_replace_a_newer_one() {
+    let mut config = World::config(&["a"]);
+    config.timing.refresh.longest = millis(100);
+    let mut world = World::with(config, "").found();
+    world.acquire("bar", Wait::Try);
+    world.sent("a");
+    world.receive("a", "-CLUSTERDOWN The cluster is down\r\n");
+    // without an answer, the client asks the next node after the longest pause
+    let mut asked = Vec::new();
+    for millis in [1_100, 1_200, 1_300] {
+        world.to(millis);
+        asked.extend(world.asker());
+    }
+    let (slow, fast) = (asked[0], asked[1]);
+    assert_eq!(asked, [slow, fast, slow]);
+    world.receive(fast, &World::slots(&[(0, 16_383, "a")]));
+    world.receive(
+        slow,
+        &World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]),
+    );
+    assert_eq!(world.client.voters(b"foo"), Some(world.node("a").into()));
+}
+
 #[test]
 fn primaries_beyond_the_limit_are_reported_by_name() {
     let mut world = World::new(&["h0"]);
@@ -578,6 +603,47 @@ fn a_primary_whose_cluster_is_down_does_not_keep_the_client_from_a_new_map() {
     assert_eq!(world.sent("b"), SLOTS);
     world.receive("b", &map_with_ids("b2"));
     assert_eq!(world.client.voters(b"foo"), Some(world.node("b").into()));
+}
+
+/// After the outage the client asks only one node for the map. It must not count the others as out of reach.
+#[test]
+fn a_short_outage_of_the_cluster_does_not_lead_back_to_the_seeds() {
+    let map = [
+        (0, 4_095, "a"),
+        (4_096, 8_191, "b"),
+        (8_192, 12_287, "c"),
+        (12_288, 16_383, "d"),
+    ];
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    world.tell_slots("seed", &map);
+    let ask_all = |world: &mut World, millis| {
+        world.to(millis);
+        for (.., host) in map {
+            for command in commands(world.sent(host).as_bytes()) {
+                match &*command[0] {
+                    "CLUSTER" => world.receive(host, &World::slots(&map)),
+                    "TIME" => world.receive(host, "*2\r\n$1\r\n1\r\n$1\r\n0\r\n"),
+                    _ => world.receive(host, "-CLUSTERDOWN The cluster is down\r\n"),
+                }
+            }
+        }
+    };
+    for (.., host) in map {
+        world.connect(host);
+    }
+    ask_all(&mut world, 1_000);
+    for key in ["b", "c", "d", "a"] {
+        world.acquire(key, Wait::Try);
+    }
+    for millis in (1_000..9_000).step_by(100) {
+        ask_all(&mut world, millis);
+    }
+    world.break_off("a");
+    for millis in (9_000..10_000).step_by(10) {
+        ask_all(&mut world, millis);
+        assert_eq!(world.find("seed"), None);
+    }
 }
 
 /// An old seed might replace a good map, and that would cost the locks on the other primaries.

@@ -84,7 +84,8 @@ impl World {
         Self::with(config, "").found()
     }
 
-    fn found(mut self) -> Self {
+    /// Lets a client with the seed `a` find the cluster of [`halves`](Self::halves).
+    pub(crate) fn found(mut self) -> Self {
         self.connect("a");
         self.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
         self.connect("b");
