@@ -258,8 +258,13 @@ impl Client {
                 let late = matches!(problem, Problem::Quarantined(it) if it.left > left);
                 !late && !problem.is_permanent()
             };
-            // until the slots are known, the nodes are the seeds, and any of them can name the primaries
-            let must_vote = if has_all_slots { needed } else { 1 };
+            let must_vote = match (self.is_cluster(), has_all_slots) {
+                (false, _) => needed,
+                // the nodes are still the seeds, and any of them can name the primaries
+                (true, false) => 1,
+                // the client will soon drop the seeds that have no slots
+                (true, true) => self.handle.state.lock().core.primaries().len(),
+            };
             if is_over || left.is_zero() || votes + problems.filter(may_end).count() < must_vote {
                 let needed = needed + usize::from(!has_all_slots);
                 return Err(NotReady { needed, nodes });

@@ -184,6 +184,12 @@ impl CoreClient {
         self.locks.cx.topology.knows_all_slots()
     }
 
+    /// The nodes that have hash slots, as far as the client knows. Empty without a cluster.
+    #[must_use]
+    pub const fn primaries(&self) -> NodeSet {
+        self.cluster.primaries
+    }
+
     /// Why a node does not vote at present, or `None` if it votes. The rest of a quarantine counts from `now`.
     #[must_use]
     pub fn problem(&self, now: Instant, node: NodeId) -> Option<Problem> {

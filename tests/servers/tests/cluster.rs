@@ -620,6 +620,7 @@ fn a_cluster_gets_ready_although_one_seed_refuses_the_client() {
     };
     for _ in 0..10 {
         ready(&[&former_member, &cluster[0]]).unwrap();
+        ready(&[&cluster[0], &cluster[1], &former_member]).unwrap();
     }
     let began = Instant::now();
     ready(&[&former_member]).unwrap_err();
