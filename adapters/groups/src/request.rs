@@ -221,8 +221,8 @@ impl PendingParts {
         self.client.now().duration_since(self.requested)
     }
 
-    /// Reports which parts were granted, refused or lost. Returns true if it has stopped at a part that was refused or lost. The
-    /// steps that follow must come first: they cancel the other requests, whose results are out of date.
+    /// Reports which parts were granted, refused or lost. Returns true if it has stopped at a part that was refused or lost. Then
+    /// carry out the steps before the next call: they cancel the other requests, whose results are out of date.
     fn update(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         // Losses come first: otherwise the last grant would complete the lock although another part is lost.
         for (index, part) in self.parts.iter_mut().enumerate() {

@@ -91,7 +91,7 @@ pub(crate) struct AcquireWindow {
 /// The answer of a node to a command of a round.
 #[derive(Debug)]
 pub(crate) enum RoundAnswer {
-    /// To `ZADD`: whether it has raised the counters of all locks that share it.
+    /// To `ZADD`: whether it has raised all its counters. One `ZADD` may serve several locks.
     RaiseCounter(Result<bool, CommandError>),
     Script(Result<AcquireReply, CommandError>),
     /// To `SET`: whether the lock was free.
