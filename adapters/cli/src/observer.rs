@@ -115,12 +115,11 @@ impl Holding {
 }
 
 impl Observer {
-    /// Starts a client, and waits until it knows the state of each node. With [`Fencing::On`], it uses only the nodes where this
-    /// user may raise the token counters.
+    /// Starts a client. With [`Fencing::On`], it uses only the nodes where this user may raise the token counters.
     ///
     /// # Errors
     /// The configuration is not valid.
-    pub(crate) async fn start(
+    pub(crate) fn start(
         args: &AskArgs,
         secrets: &Secrets,
         group: &NodeGroup,
@@ -142,9 +141,20 @@ impl Observer {
             replication.timeout = replication.timeout.min(patience / 2);
             builder = builder.replicas(replication);
         }
-        let began = Instant::now();
-        let client = start(builder)?;
-        let mut watch = client.watch_nodes();
+        Ok(Self {
+            client: start(builder)?,
+            urls: group.nodes()?,
+            secrets: secrets.clone(),
+            accept_eviction: args.nodes.accept_eviction,
+            connect_timeout: timing.connect_timeout,
+            patience,
+            names: HashMap::new(),
+        })
+    }
+
+    /// Waits until the client knows the state of each node, but at most for `limit`.
+    pub(crate) async fn wait_for_nodes(&self, limit: Duration) {
+        let (client, mut watch) = (&self.client, self.client.watch_nodes());
         let all_known = async {
             while watch.changed().await.is_some() {
                 let is_known = |node: &NodeStatus| node.problem != Some(Problem::Connecting);
@@ -154,13 +164,20 @@ impl Observer {
                 }
             }
         };
-        // if this takes too long, the command shows what the client knows
-        let _ = timeout(args.wait.saturating_sub(patience), all_known).await;
+        let _ = timeout(limit, all_known).await;
+    }
+
+    /// Waits for the nodes of a client that has just started, for most of `--wait`. If that is too short, it tells the user, and
+    /// the command shows what the client knows.
+    pub(crate) async fn connect_all(&self, args: &AskArgs) {
+        let (client, began) = (&self.client, Instant::now());
+        self.wait_for_nodes(args.wait.saturating_sub(self.patience))
+            .await;
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-        let has_timed_out = began.elapsed() >= timing.connect_timeout;
+        let has_timed_out = began.elapsed() >= self.connect_timeout;
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(
                 "some hash slots have no primary, or the cluster announces no address for a primary, or this \
@@ -169,15 +186,6 @@ impl Observer {
         } else if has_timed_out && voting.count() < client.votes_needed() {
             complain("some nodes have not answered: if they are far away, give a longer --wait");
         }
-        Ok(Self {
-            client,
-            urls: group.nodes()?,
-            secrets: secrets.clone(),
-            accept_eviction: args.nodes.accept_eviction,
-            connect_timeout: timing.connect_timeout,
-            patience,
-            names: HashMap::new(),
-        })
     }
 
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
@@ -356,7 +364,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         // shards may share their servers, and then each of them finds the same lock
         let mut listed = BTreeSet::new();
         for group in groups {
-            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off).await?;
+            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+            observer.connect_all(&args.ask).await;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers =
@@ -518,7 +527,8 @@ pub(crate) fn watch(args: &LockArgs) -> Exit {
 async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
-    let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off).await?;
+    let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+    observer.connect_all(&args.ask).await;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());

@@ -36,12 +36,19 @@ pub(crate) fn status(
     block_on(async {
         let began = Instant::now();
         let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
-        let mut observer = Observer::start(args, &secrets, &group, args.votes.fencing).await?;
+        let mut observer = Observer::start(args, &secrets, &group, args.votes.fencing)?;
         let client = observer.client.clone();
-        let (prober, before) = (observer.clone(), client.nodes());
+        let prober = observer.clone();
         let probe = || refused_writes(&prober, args.votes.fencing, left());
-        let (mut nodes, mut lock, mut kept) = (before.clone(), None, None);
+        let probing = async {
+            // a silent node must not use up the time for the other nodes
+            prober.wait_for_nodes(args.wait / 8 * 3).await;
+            (client.nodes(), probe().await)
+        };
+        let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
         let reading = async {
+            observer.connect_all(args).await;
+            nodes = client.nodes();
             let Some(key) = key else { return Ok(()) };
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
             if unlock {
@@ -60,7 +67,7 @@ pub(crate) fn status(
             Ok(())
         };
         // both run at the same time, because a slow node may delay either of them until the time is over
-        let (mut refusals, read) = join(probe(), reading).await;
+        let ((before, mut refusals), read) = join(probing, reading).await;
         read?;
         // a node may have begun to vote after the probes have started
         if nodes

@@ -409,6 +409,25 @@ fn a_slow_node_does_not_hide_the_answers_of_the_others() {
     }
 }
 
+/// The client waits for the frozen node during most of `--wait`. The rest is too short for a new connection to the other nodes.
+#[test]
+fn a_frozen_node_does_not_hide_that_distant_nodes_are_full() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let proxies = [&fleet[0], &fleet[1]].map(|server| {
+        let proxy = hold_key_far_away(server, Duration::from_millis(200));
+        Connection::to(server).order(&["CONFIG", "SET", "maxmemory", "1"]);
+        proxy
+    });
+    let [first, second] = proxies
+        .each_ref()
+        .map(|it| format!("redis://{}", it.address()));
+    fleet[2].pause();
+    let told = status(&[first, second, fleet[2].url()], &["--wait", "4s"]);
+    assert_eq!(told.code(), 69, "{}", told.stdout);
+    assert!(told.stdout.contains("OOM"), "{}", told.stdout);
+}
+
 /// The server checks the rights first, so the handshake's trial on the token counters shows nothing about a replica.
 #[test]
 fn a_replica_does_not_vote_for_a_user_without_the_counters() {
