@@ -17,7 +17,9 @@ use clap::builder::{
     BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, TypedValueParser,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{
+    Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
     Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl,
@@ -27,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::deadline::TTL_MIN;
 
 const JOINED: &str =
-    "an option has a space in its name: write the option and its value as two words";
+    "an unknown option seems to include its value: write the option and its value as two words";
 const STRAY_URL: &str = "the URL of a node can't be KEY, CMD or the value of another option: after the subcommand, give \
                          --node once for each URL, or --shard once for each group";
 const STRAY_PEM: &str =
@@ -74,10 +76,15 @@ impl Cli {
         };
         let mut command = Self::command().mut_subcommands(subcommand);
         let without_key = command.clone().mut_subcommand("run", without_key);
-        let parsed = without_key.try_get_matches_from(&line);
-        let parsed = parsed.or_else(|_| command.clone().try_get_matches_from(&line));
-        let parsed = parsed.map_err(|error| name_variables(error, command.clone(), &line));
+        let form = if replaces_key(without_key.clone(), &line) {
+            without_key
+        } else {
+            command.clone()
+        };
+        let parsed = form.clone().try_get_matches_from(&line);
+        let parsed = parsed.map_err(|error| name_variables(without_tip(error), form, &line));
         let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
+        let parsed = parsed.and_then(|matches| refuse_urls(matches, &mut command));
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| error.format(&mut command))
@@ -134,12 +141,33 @@ fn is_off(value: OsString) -> bool {
 /// Replaces an error that quotes a word which may have a secret.
 fn hide_secrets(error: clap::Error, command: &mut clap::Command) -> clap::Error {
     let words: Vec<_> = error.context().map(|(_, word)| word.to_string()).collect();
-    // clap leaves out the value of an unknown option after `=`, but not after a space
-    let has_value = |word: &String| word.starts_with("--") && word.contains(' ');
+    // clap leaves out the value of an unknown option after `=`, but not after another sign
+    let is_sign = |it: char| !it.is_alphanumeric() && it != '-' && it != '_';
+    let has_value = |word: &String| word.starts_with("--") && word.contains(is_sign);
     let is_joined = error.kind() == ErrorKind::UnknownArgument && words.iter().any(has_value);
     let stray = words.iter().find_map(|word| stray(word.as_bytes()));
     let instead = stray.or(is_joined.then_some(JOINED));
     instead.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
+}
+
+/// Refuses the URL of a node as the name of a file or of a server. A later error would show that name.
+fn refuse_urls(
+    matches: ArgMatches,
+    command: &mut clap::Command,
+) -> Result<ArgMatches, clap::Error> {
+    let options = matches
+        .subcommand()
+        .map_or(&matches, |(_, options)| options);
+    let values = ["ca_file", "cert_file", "key_file", "server_name"]
+        .into_iter()
+        .filter_map(|id| options.try_get_raw(id).ok().flatten());
+    if values
+        .flatten()
+        .any(|it| stray(it.as_bytes()) == Some(STRAY_URL))
+    {
+        return Err(command.error(ErrorKind::UnknownArgument, STRAY_URL));
+    }
+    Ok(matches)
 }
 
 /// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
@@ -176,7 +204,26 @@ fn stray(word: &[u8]) -> Option<&'static str> {
 /// The form of `run` with `--key` or `--ticket`. Its first word that is no option starts CMD, and all later options belong to CMD.
 fn without_key(run: clap::Command) -> clap::Command {
     // clap can't remove an argument, so KEY becomes an option that no user writes
-    run.mut_arg("key", |key| key.long("positional key"))
+    run.mut_arg("key", |key| key.long("positional key").hide(true))
+}
+
+/// Whether `--key` or `--ticket` comes before the first word that is no option. Other errors in the line must not change the
+/// answer: the wrong form would read the options of CMD, such as `-h`.
+fn replaces_key(without_key: clap::Command, line: &[OsString]) -> bool {
+    let parsed = without_key.ignore_errors(true).try_get_matches_from(line);
+    let run = parsed.iter().find_map(|it| it.subcommand_matches("run"));
+    run.is_some_and(|run| run.contains_id("keys") || run.contains_id("ticket"))
+}
+
+/// Removes the tip to write `--` before an unknown option. In `run KEY -- -c`, that option would be CMD.
+fn without_tip(mut error: clap::Error) -> clap::Error {
+    if error
+        .get(ContextKind::Usage)
+        .is_some_and(|it| it.to_string().contains("[CMD]"))
+    {
+        error.remove(ContextKind::Suggested);
+    }
+    error
 }
 
 /// Names the environment variables that have caused an error of `command`. It leaves out one variable after the other, and names

@@ -171,6 +171,29 @@ fn a_password_in_a_variable_that_is_not_utf_8_is_not_shown() {
     }
 }
 
+/// If quorlock read the `-h` of CMD, it would print its help and end with 0.
+#[test]
+fn an_error_does_not_turn_the_options_of_cmd_into_those_of_quorlock() {
+    refuses(
+        &[],
+        &["--key", "a", "--every", "1h", "df", "-h"],
+        64,
+        &["--every"],
+    );
+    refuses(&[], &["--ticket", "x", "df", "-h"], 64, &["--ticket"]);
+    let mut command = run_on(&[], &["--key", "a", "df", "-h"]);
+    command.env("QUORLOCK_MAX_TTL", "zz");
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 64, "{}", outcome.stdout);
+    assert!(
+        outcome.stderr.contains("QUORLOCK_MAX_TTL"),
+        "{}",
+        outcome.stderr
+    );
+    // with `--` before it, the option would be CMD
+    assert!(!refuses(&[], &["key", "-c", "true"], 64, &["'-c'"]).contains("tip"));
+}
+
 #[test]
 fn too_many_nodes_or_none() {
     let _turn = turn::take();
