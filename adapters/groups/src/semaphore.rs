@@ -136,8 +136,9 @@ impl Semaphore {
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
     /// trip, so a short `patience` may end before all permits were tried.
     ///
-    /// # Errors The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is
-    /// refused permanently only counts if all are. If the last error is [`AcquireError::Deadline`], an earlier
+    /// # Errors
+    /// The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is refused
+    /// permanently only counts if all are. If the last error is [`AcquireError::Deadline`], an earlier
     /// [`AcquireError::Unreachable`] replaces it. Unless `patience` is zero, a permit counts only if the caller has waited in its
     /// queue.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
