@@ -281,7 +281,7 @@ fn as_the_first_process_it_leaves_no_zombies() {
     command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
-    let first = first_process(&running).to_string();
+    let first = running.child().to_string();
     let orphan = Command::new("nsenter")
         .args(["--target", &first, "--user", "--pid", "--mount", "--"])
         .args(["sh", "-c", "(sleep 0.1 &)"])
@@ -314,7 +314,7 @@ fn as_the_first_process_it_ends_by_a_signal() {
         let running = Running::start(command);
         // this returns when `quorlock` has opened the pipe to read it
         let _writer = fs::OpenOptions::new().write(true).open(&pipe).unwrap();
-        kill_process(first_process(&running), signal).unwrap();
+        kill_process(running.child(), signal).unwrap();
         assert_eq!(running.finish().code(), code, "{subcommand}");
     }
 }
@@ -332,14 +332,8 @@ fn as_the_first_process_it_passes_signals_on() {
     command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
-    kill_process(first_process(&running), Signal::TERM).unwrap();
+    kill_process(running.child(), Signal::TERM).unwrap();
     assert_eq!(running.finish().code(), 7);
-}
-
-/// The process that `unshare` has started.
-fn first_process(running: &Running) -> Pid {
-    let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).unwrap();
-    Pid::from_raw(child.trim().parse().unwrap()).unwrap()
 }
 
 /// A daemon may run for so long that one of its processes gets the id of the command.

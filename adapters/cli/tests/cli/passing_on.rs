@@ -98,13 +98,6 @@ fn a_signal_that_ends_the_command_is_in_the_status() {
     assert_empty(&fleet);
 }
 
-/// The process that watches the command.
-fn keeper(running: &Running) -> Pid {
-    let children = format!("/proc/{0}/task/{0}/children", running.pid());
-    let keeper = std::fs::read_to_string(children).unwrap();
-    Pid::from_raw(keeper.trim().parse().unwrap()).unwrap()
-}
-
 /// Whether a process catches `SIGTERM`, from the mask in /proc/PID/status.
 fn catches_sigterm(pid: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -125,7 +118,7 @@ fn a_signal_from_before_the_start_does_not_hide_the_next_one() {
     wait_until("a waiting quorlock", || {
         (commands(&fleet[0]) > 0).then_some(())
     });
-    let keeper = keeper(&running);
+    let keeper = running.child();
     wait_until("a keeper that catches signals", || {
         catches_sigterm(keeper).then_some(())
     });
@@ -145,7 +138,7 @@ fn the_death_of_the_keeper_ends_the_wait_for_the_lock() {
     wait_until("a waiting quorlock", || {
         (commands(&fleet[0]) > 0).then_some(())
     });
-    kill_process(keeper(&running), Signal::KILL).unwrap();
+    kill_process(running.child(), Signal::KILL).unwrap();
     let outcome = running.finish();
     assert_eq!(outcome.code(), 137, "{}", outcome.stderr);
     assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
@@ -250,7 +243,7 @@ fn a_signal_to_all_processes_comes_once() {
         "trap 'echo TERM' TERM; echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
     let running = run_script(&fleet, &marks, &[], script);
     let command = marks.pid("pid");
-    for pid in [running.pid(), keeper(&running), command] {
+    for pid in [running.pid(), running.child(), command] {
         kill_process(pid, Signal::TERM).unwrap();
     }
     // a second signal would arrive some milliseconds later

@@ -106,6 +106,12 @@ impl Running {
         Pid::from_child(&self.process)
     }
 
+    /// The only child of the process: the keeper of `quorlock`, or the process that `unshare` has started.
+    pub(crate) fn child(&self) -> Pid {
+        let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid())).unwrap();
+        Pid::from_raw(child.trim().parse().unwrap()).unwrap()
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(self.pid(), signal).unwrap();
     }
