@@ -17,9 +17,7 @@ use clap::builder::{
     BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, TypedValueParser,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{
-    Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-};
+use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
     Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl,
@@ -84,13 +82,12 @@ impl Cli {
         let parsed = form.clone().try_get_matches_from(&line);
         let parsed = parsed.map_err(|error| name_variables(without_tip(error), form, &line));
         let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
-        let parsed = parsed.and_then(|matches| refuse_urls(matches, &mut command));
         let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| error.format(&mut command))
     }
 
-    /// Checks KEY and CMD, and applies the options that stand for other ones.
+    /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
     fn normalize(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
         let error = match &self.command {
             Action::Arm(_) => None,
@@ -103,7 +100,7 @@ impl Cli {
             Action::Status(status) => status.key.as_deref().and_then(stray),
             Action::Unlock(lock) | Action::Watch(lock) => stray(&lock.key),
         };
-        if let Some(error) = error {
+        if let Some(error) = self.command.nodes().stray_url().or(error) {
             return Err(command.error(ErrorKind::UnknownArgument, error));
         }
         if let Action::Run(run) = &mut self.command {
@@ -132,6 +129,30 @@ impl Cli {
     }
 }
 
+impl Action {
+    fn nodes(&self) -> &NodeArgs {
+        match self {
+            Self::Arm(arm) => &arm.nodes,
+            Self::List(list) => &list.ask.nodes,
+            Self::Run(run) => &run.nodes,
+            Self::Status(status) => &status.ask.nodes,
+            Self::Unlock(lock) | Self::Watch(lock) => &lock.ask.nodes,
+        }
+    }
+}
+
+impl NodeArgs {
+    /// The error if a TLS option has the URL of a node as its value. A later error would show that value.
+    fn stray_url(&self) -> Option<&'static str> {
+        let files = [&self.ca_file, &self.cert_file, &self.key_file]
+            .into_iter()
+            .flatten();
+        let files = files.map(|it| it.as_os_str().as_bytes());
+        let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
+        values.filter_map(stray).find(|it| *it == STRAY_URL)
+    }
+}
+
 /// Whether a variable has a value such as `0`, `no` or `false`.
 fn is_off(value: OsString) -> bool {
     let parsed = BoolishValueParser::new().parse(&clap::Command::default(), None, value);
@@ -148,26 +169,6 @@ fn hide_secrets(error: clap::Error, command: &mut clap::Command) -> clap::Error 
     let stray = words.iter().find_map(|word| stray(word.as_bytes()));
     let instead = stray.or(is_joined.then_some(JOINED));
     instead.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
-}
-
-/// Refuses the URL of a node as the name of a file or of a server. A later error would show that name.
-fn refuse_urls(
-    matches: ArgMatches,
-    command: &mut clap::Command,
-) -> Result<ArgMatches, clap::Error> {
-    let options = matches
-        .subcommand()
-        .map_or(&matches, |(_, options)| options);
-    let values = ["ca_file", "cert_file", "key_file", "server_name"]
-        .into_iter()
-        .filter_map(|id| options.try_get_raw(id).ok().flatten());
-    if values
-        .flatten()
-        .any(|it| stray(it.as_bytes()) == Some(STRAY_URL))
-    {
-        return Err(command.error(ErrorKind::UnknownArgument, STRAY_URL));
-    }
-    Ok(matches)
 }
 
 /// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
