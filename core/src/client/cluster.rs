@@ -169,9 +169,10 @@ impl CoreClient {
     pub(super) fn on_slots(&mut self, node: NodeId, sent: Instant, reply: SlotsReply) {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
-        let is_first = cluster.primaries.is_empty() && !reply.ranges.is_empty();
-        let is_newer = cluster.map_asked_at < sent && !reply.ranges.is_empty();
-        let is_older = sent < cluster.map_asked_at && !reply.ranges.is_empty();
+        let has_map = !reply.ranges.is_empty();
+        let is_first = has_map && cluster.primaries.is_empty();
+        let is_newer = has_map && cluster.map_asked_at < sent;
+        let is_older = has_map && sent < cluster.map_asked_at;
         // Use a newer map although the client has asked another node since. If the nodes are far away and slots keep moving, a
         // later question is always open.
         let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
