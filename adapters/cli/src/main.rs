@@ -10,8 +10,8 @@
 //! | [`keeper`] | the process that ends the command in time |
 //! | [`deadline`] | when the command must end |
 //! | [`signals`] | catches signals |
-//! | [`observer`] | `quorlock list` and `quorlock watch`: who holds a lock |
-//! | [`status`](mod@status), [`arm`](mod@arm) | the other commands |
+//! | [`observer`] | a client that only reads locks |
+//! | [`status`](mod@status), [`list`](mod@list), [`watch`](mod@watch), [`arm`](mod@arm) | the other commands |
 //! | [`report`] | what the user reads, as text or JSON, and the log |
 //! | [`exit`] | exit statuses |
 
@@ -21,6 +21,7 @@ mod client;
 mod deadline;
 mod exit;
 mod keeper;
+mod list;
 mod nodes;
 mod observer;
 mod report;
@@ -28,6 +29,7 @@ mod run;
 mod signals;
 mod status;
 mod supervise;
+mod watch;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -44,14 +46,14 @@ fn main() -> ExitCode {
         Ok(Cli { command }) => match command {
             Action::Arm(args) => report::answer(arm::arm(&args), args.json),
             Action::Run(args) => run::run(&args),
-            Action::List(args) => report::answer(observer::list(&args), args.ask.json),
+            Action::List(args) => report::answer(list::list(&args), args.ask.json),
             Action::Status(StatusArgs { key, ask }) => {
                 report::answer(status::status(&ask, key, false), ask.json)
             }
             Action::Unlock(LockArgs { key, ask }) => {
                 report::answer(status::status(&ask, Some(key), true), ask.json)
             }
-            Action::Watch(args) => observer::watch(&args),
+            Action::Watch(args) => watch::watch(&args),
         },
         Err(help) if help.exit_code() == 0 => {
             // a pager may have closed its input

@@ -1,0 +1,181 @@
+//! `quorlock list`: finds all locks on the nodes.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self};
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use quorlock_resp::{Items, Value};
+use quorlock_tokio::{Fencing, Holder, Owner, Problem, Warning};
+
+use crate::args::ListArgs;
+use crate::client::{AdminConnection, block_on};
+use crate::exit::{Exit, Failed};
+use crate::nodes::{NodeGroup, Secrets};
+use crate::observer::{Observer, cluster_error, text};
+use crate::report::{Line, complain};
+
+/// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
+const PAGE: &[u8] = b"500";
+
+/// How many locks are read at the same time.
+const AT_ONCE: usize = 1_000;
+
+/// Finds the locks of all groups.
+///
+/// # Errors
+/// There are no nodes, or the configuration is not valid.
+pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
+    let groups = NodeGroup::all(&args.ask.nodes)?;
+    let secrets = Secrets::read(&args.ask.nodes)?;
+    block_on(async {
+        let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
+        // shards may share their servers, and then each of them finds the same lock
+        let mut listed = BTreeSet::new();
+        for group in groups {
+            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+            observer.connect_all(&args.ask).await;
+            let pattern = args.pattern.as_bytes();
+            let is_cluster = observer.client.is_cluster();
+            let answers =
+                observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
+            // a seed that is cut off may have given the client an old map of slots
+            let seeds = observer.ask_other_seeds(async |mut seed| cluster_error(&mut seed).await);
+            let (answers, seeds) = join(answers, seeds).await;
+            // several nodes have the same lock
+            let (mut keys, mut unread) = (BTreeSet::new(), BTreeMap::new());
+            for (node, answer) in answers {
+                match answer {
+                    Ok(found) => keys.extend(found),
+                    Err(error) => _ = unread.insert(node, error.to_string()),
+                }
+            }
+            unread.extend(
+                seeds
+                    .into_iter()
+                    .filter_map(|(seed, it)| Some((seed, it.ok()??))),
+            );
+            // each lock is on a quorum, so the list can miss one only if a whole quorum fails
+            let client = &observer.client;
+            let quorum = if is_cluster { 1 } else { client.votes_needed() };
+            for node in client.nodes() {
+                if let Some(warning @ Warning::InCluster) = node.warning {
+                    complain(format_args!("{}: {warning}", node.name));
+                }
+                // such a node may have forgotten a lock whose holder still acts
+                if let Some(problem @ Problem::Quarantined(_)) = node.problem {
+                    unread.entry(node.name).or_insert(problem.to_string());
+                }
+            }
+            let mut unread: Vec<_> = unread
+                .iter()
+                .map(|(node, why)| format!("{node}: {why}"))
+                .collect();
+            if !client.knows_all_slots() {
+                unread.push("the primary of some hash slots is not known".to_owned());
+            }
+            if unread.len() >= quorum {
+                let unread = unread.join("; ");
+                complain(format_args!(
+                    "the list may be incomplete, because too few nodes could be read and trusted: {unread}"
+                ));
+                exit = Exit::UNAVAILABLE;
+            }
+            let keys: Vec<Bytes> = keys.into_iter().collect();
+            let mut held = Vec::new();
+            for some in keys.chunks(AT_ONCE) {
+                let answers = join_all(some.iter().map(|key| observer.client.inspect(key))).await;
+                for (key, answer) in some.iter().zip(answers) {
+                    // an error means that this key can't be a lock
+                    if let Ok(status) = answer
+                        && status.holder != Holder::Free
+                    {
+                        held.push((key, status));
+                    }
+                }
+            }
+            // ask once for all locks, because `CLIENT LIST` blocks a server with many clients
+            let locks = held.iter().map(|(_, status)| status);
+            observer.find_holders(locks, Duration::MAX).await;
+            for (key, status) in held {
+                let holding = observer.holding(&status);
+                if listed.insert((key.clone(), holding.state.clone())) {
+                    lines.push(holding.line(key));
+                }
+            }
+        }
+        Ok((lines, exit))
+    })
+}
+
+/// The keys of a node that have an owner as their value.
+async fn locks_of(
+    mut node: AdminConnection,
+    pattern: &[u8],
+    is_cluster: bool,
+) -> io::Result<Vec<Bytes>> {
+    /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
+    const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
+    if is_cluster && let Some(line) = cluster_error(&mut node).await? {
+        return Err(io::Error::other(line));
+    }
+    let mut found = Vec::new();
+    let mut cursor = Bytes::from_static(b"0");
+    loop {
+        let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", PAGE];
+        let (next, keys) = node.call(&scan, page).await??;
+        // reads one byte more than an owner has, to notice longer values
+        let length = Owner::LEN.to_string();
+        let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+        for key in &keys {
+            if is_cluster {
+                // a node that imports a slot shows its keys only after `ASKING`
+                commands.push(vec![b"ASKING"]);
+            }
+            commands.push(vec![b"GETRANGE", key, b"0", length.as_bytes()]);
+        }
+        let mut replies = node.call_all(&commands, is_owner).await?.into_iter();
+        for key in keys {
+            let asking = if is_cluster { replies.next() } else { None };
+            match (asking, replies.next()) {
+                (_, Some(Ok(true))) => found.push(key),
+                (Some(Err(refusal)), Some(Err(line))) if line.starts_with("MOVED ") => {
+                    return Err(io::Error::other(refusal));
+                }
+                (_, Some(Err(line))) if !HARMLESS.iter().any(|words| line.contains(words)) => {
+                    return Err(io::Error::other(line));
+                }
+                _ => {}
+            }
+        }
+        if next == "0" {
+            return Ok(found);
+        }
+        cursor = next;
+    }
+}
+
+/// Reads a reply: whether its value is an owner, or the line of its error.
+fn is_owner(reply: Value<'_>) -> Result<bool, String> {
+    match reply.as_error() {
+        Some(line) => Err(text(line)),
+        None => Ok(reply.as_bytes().and_then(Owner::from_text).is_some()),
+    }
+}
+
+/// Reads a reply to `SCAN`: the cursor for the next page, and the keys.
+fn page(reply: Value<'_>) -> io::Result<(Bytes, Vec<Bytes>)> {
+    if let Value::Error(line) = reply {
+        return Err(io::Error::other(text(line)));
+    }
+    let read = |mut parts: Items<'_>| {
+        let owned = |value: Value<'_>| value.as_bytes().map(Bytes::copy_from_slice);
+        let next = owned(parts.next()?)?;
+        let keys: Option<Vec<Bytes>> = parts.next()?.as_items()?.map(owned).collect();
+        Some((next, keys?))
+    };
+    let page = reply.as_items().and_then(read);
+    page.ok_or_else(|| io::Error::other(format!("SCAN answered {reply:?}")))
+}

@@ -1,0 +1,104 @@
+//! `quorlock watch`: prints each change of a lock.
+
+use core::time::Duration;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::time::SystemTime;
+
+use humantime::format_rfc3339_seconds;
+use quorlock_tokio::{CommandError, Fencing, Holder, LockStatus};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::termios::tcgetwinsize;
+use tokio::time::sleep;
+
+use crate::args::LockArgs;
+use crate::client::block_on;
+use crate::exit::{Exit, Failed};
+use crate::nodes::{NodeGroup, Secrets};
+use crate::observer::{Observer, client_id};
+use crate::report::{self, Fields, printable, unix_millis, written};
+
+/// The time between two requests to the nodes.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The assumed width of a terminal that does not report one.
+const COLUMNS: u16 = 80;
+
+/// Moves to the start of the line and clears it.
+const CLEAR: &str = "\r\x1b[K";
+
+/// Why the state of a lock is unknown.
+fn why_unknown(status: &LockStatus) -> Option<String> {
+    let error = |(node, stored): &(String, Result<_, CommandError>)| {
+        let error = stored.as_ref().err()?;
+        Some(format!("{node}: {error}"))
+    };
+    let errors: Vec<String> = status.nodes.iter().filter_map(error).collect();
+    (status.holder == Holder::Unknown).then(|| errors.join("; "))
+}
+
+/// Prints the holder of the lock, until it is interrupted or stdout is closed.
+pub(crate) fn watch(args: &LockArgs) -> Exit {
+    report::end(block_on(print_changes(args)).map(|()| Exit::SUCCESS))
+}
+
+async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
+    let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
+    let secrets = Secrets::read(&args.ask.nodes)?;
+    let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+    observer.connect_all(&args.ask).await;
+    let mut out = io::stdout();
+    let is_live = out.is_terminal() && !args.ask.json;
+    let (mut former, mut line) = (None, String::new());
+    loop {
+        let status = observer.client.inspect(&args.key).await;
+        let status = status.map_err(Failed::usage)?;
+        observer.find_holders([&status], Duration::MAX).await;
+        let lock = observer.holding(&status);
+        let mut text = String::new();
+        // two clients may have the same name and address
+        let (state, client) = (lock.state.clone(), client_id(&status));
+        let seen = Some((state.clone(), client));
+        let is_new = seen != former;
+        former = seen;
+        if is_new {
+            if is_live && !line.is_empty() {
+                // keeps the previous state as a line of its own, without the remaining time
+                text = format!("{CLEAR}{line}\n");
+            }
+            let now = format_rfc3339_seconds(SystemTime::now());
+            line = printable(&format!("{now} {state}"));
+            if let Some(error) = why_unknown(&status) {
+                // a line of its own, because a terminal may be too narrow for both
+                text.push_str(&(printable(&format!("{now} {error}")) + "\n"));
+            }
+        }
+        if is_live {
+            let columns = tcgetwinsize(&out).map_or(0, |size| size.ws_col);
+            let columns = if columns == 0 { COLUMNS } else { columns };
+            let shown = format!("{line}{}", lock.rest);
+            text.push_str(CLEAR);
+            text.extend(shown.chars().take(usize::from(columns) - 1));
+        } else if is_new && args.ask.json {
+            let fields = Fields::of("at_ms", unix_millis(Duration::ZERO))
+                .and(lock.line(&args.key).fields)
+                .with("error", why_unknown(&status));
+            text = format!("{fields}\n");
+        } else if is_new {
+            text.extend([&line, "\n"]);
+        }
+        written(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
+        if is_closed(&out) {
+            return Ok(());
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Whether the reader of a pipe has closed it.
+fn is_closed(pipe: &impl AsFd) -> bool {
+    let at_once = Timespec::default();
+    let mut pipe = [PollFd::new(pipe, PollFlags::empty())];
+    let closed = PollFlags::ERR | PollFlags::HUP;
+    poll(&mut pipe, Some(&at_once)).is_ok() && pipe[0].revents().intersects(closed)
+}
