@@ -98,7 +98,7 @@ pub enum AcquireError {
         keys: Keys,
     },
     /// Another host may have done the [job](crate::Job), and its mark may have expired since. So this host must not run
-    /// the job, even if the lock is free. If the nodes are healthy, the interval of the job is too short for their distance.
+    /// the job, even if the lock is free. If this happens in each run, the nodes may be too far away for the interval.
     #[error(
         "{refusal}: the job may be done, and its mark may have expired before this host could check"
     )]

@@ -1,4 +1,4 @@
-//! What a node knows about other nodes: who has which hash slots of a cluster, and which changes its replicas have.
+//! What a node knows about other nodes: the primary of each hash slot, and the progress of its replicas.
 
 use core::ops::RangeInclusive;
 use std::collections::{BTreeMap, BTreeSet};
