@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
-use std::io::{self};
+use std::io;
 
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join_all};
