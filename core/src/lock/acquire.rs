@@ -271,7 +271,7 @@ impl Acquisition {
             return Next::Stay;
         }
         if self.request.adopts.is_some() {
-            // an adoption can't keep its votes for the next round, so it also waits for nodes that were late before
+            // an adoption must win in one round, so it waits even for nodes that were late before
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.missed_round = NodeSet::EMPTY;
         }
@@ -658,12 +658,12 @@ impl Acquisition {
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
-            SplitStep::KeepVotes if may_keep => {
-                round.keep_votes(cx.now, cx.config.timing.retry.first);
+            SplitStep::KeepKeys if may_keep => {
+                round.keep_keys(cx.now, cx.config.timing.retry.first);
                 let round = *round;
                 self.ask_if_freed(cx, round)
             }
-            SplitStep::KeepVotes | SplitStep::Yield => {
+            SplitStep::KeepKeys | SplitStep::ReleaseKeys => {
                 round.expire();
                 let round = *round;
                 self.lose_round(cx, round)
@@ -698,7 +698,7 @@ impl Acquisition {
             self.release_round(cx, round, false);
             return self.fail(cx, round, self.failure(cx, round));
         }
-        // keeps the votes, and asks again well before the round ends
+        // keeps the keys, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
         if let State::Acquiring(round) = &mut self.state {
             round.rivalry.ask_again_at(at.min(half));
@@ -809,19 +809,20 @@ impl Acquisition {
         self.fail(cx, &judged, reason)
     }
 
-    /// If the round keeps its votes, asks again as soon as the rivals have released enough nodes.
+    /// If the round keeps its keys, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
         let without = round.held_on().union(cx.nodes.late_at(cx.now));
         let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
-        if round.rivalry.keeps_votes() && is_freed {
+        if round.rivalry.keeps_keys() && is_freed {
             self.ask_again(cx, round)
         } else {
             Next::Stay
         }
     }
 
-    /// Starts a round that keeps the votes of this one: where the lock was granted, the new owner takes it over. The new round
-    /// needs a new token, because the counters of the other nodes may have passed the old one.
+    /// Starts a new round without freeing the nodes that have granted this one. There, a handover moves the key from our old
+    /// owner to our new one. The new round needs a new token, because the counters of the other nodes may have passed the old
+    /// one.
     fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
@@ -831,7 +832,7 @@ impl Acquisition {
             // afterwards.
             (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
         } else {
-            // rounds that keep votes have the deadline of the first one
+            // rounds that keep their keys have the deadline of the first one
             (round.ends, round.rivalry.next())
         };
         round.expire();

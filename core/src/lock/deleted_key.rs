@@ -3,7 +3,7 @@
 //! A waiter notices this when it finds the lock free, although no node has reported a release and the lease of the owner has not
 //! ended.
 //!
-//! The owner notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its votes, so that
+//! The owner notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its keys, so that
 //! the renewal finds its keys. Only afterwards does the waiter get the lock. After a real release there is no delay: on each
 //! connection, the message of the release comes before the answer to a later acquire.
 

@@ -36,7 +36,7 @@ pub(crate) struct Round {
     pub(crate) failed: NodeSet,
     /// Nodes that refused because their counter of tokens was not below our token.
     pub(crate) token_too_low: NodeSet,
-    /// Nodes that have refused, and have since reported that the lock is free.
+    /// Contended nodes that have since reported that the lock is free.
     pub(crate) freed: NodeSet,
     /// Nodes that answered while they were not voters of this round. If they become voters, they are asked again.
     pub(crate) answered_early: NodeSet,
@@ -57,11 +57,12 @@ pub(crate) struct Round {
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Rivalry {
-    /// The start of the first round in a series, in which each later round has repeated the one before it, or has kept its votes.
+    /// When the first round of this series began. A series goes on with each immediate retry, and with each round that keeps its
+    /// keys.
     pub(crate) began: Instant,
-    /// The number of rounds that have kept votes.
+    /// The number of rounds that have kept their keys.
     pub(crate) kept: u32,
-    /// Nodes that a rival has. All other refusals come from older owners.
+    /// Nodes on which a rival has the key. If another node reports an owner, that owner is older.
     pub(crate) rival_nodes: NodeSet,
     /// When nodes without an answer become late.
     pub(crate) patience_ends: Instant,

@@ -1,8 +1,8 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
-//! All clients agree on the order of the nodes. The client that has the first node keeps its votes and asks the other nodes
-//! again. Every other client releases its votes and waits. So one client goes on, and no client has to wait for a slow or frozen
-//! node.
+//! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
+//! wins the tie-break. It keeps its keys and asks the other nodes again. Every other client releases its keys and waits. So one
+//! client goes on, and no client has to wait for a slow or silent node.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -17,11 +17,11 @@ use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Wait};
 use crate::time::{Instant, Ttl};
 
-/// The most rounds in a row that keep their votes. A rival that does not yield may really have the lock.
+/// The most rounds in a row that keep their keys. A rival that does not release its keys may really have the lock.
 pub(crate) const MAX_KEPT: u32 = 8;
 
 /// If the first answers took one unit of time, the client waits this many units for the other nodes.
-const PATIENCE: u32 = 3;
+const WAIT_FACTOR: u32 = 3;
 
 /// Clients that start within this time compete. An older key belongs to a holder, or to a crashed client. The time is long enough
 /// for a busy machine.
@@ -33,16 +33,16 @@ const SHORTEST: Duration = Duration::from_millis(1);
 /// What a client does next in a split vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SplitStep {
-    /// Keep the votes, and ask the other nodes again.
-    KeepVotes,
+    /// Keep the keys, and ask the other nodes again.
+    KeepKeys,
     /// Wait for more answers, but not for late nodes.
     Wait,
-    /// Release the votes, because another client goes on.
-    Yield,
+    /// Release the keys, because another client goes on.
+    ReleaseKeys,
 }
 
 impl Rivalry {
-    /// What the next round starts with, if it keeps the votes of this round.
+    /// What the next round starts with, if it keeps the keys of this round.
     pub(crate) const fn next(self) -> Self {
         Self {
             kept: self.kept + 1,
@@ -56,16 +56,16 @@ impl Rivalry {
         left + now.duration_since(self.began) + SAME_TIME >= lease
     }
 
-    /// Keeps the votes of the round, and asks the other nodes again at this time.
+    /// Keeps the keys of the round, and asks the other nodes again at this time.
     pub(crate) fn ask_again_at(&mut self, at: Instant) {
-        if !self.keeps_votes() {
+        if !self.keeps_keys() {
             self.ask_again_at = at;
             self.patience_ends = Instant::NEVER;
         }
     }
 
-    /// Whether the round keeps its votes until it asks again.
-    pub(crate) fn keeps_votes(&self) -> bool {
+    /// Whether the round keeps its keys until it asks again.
+    pub(crate) fn keeps_keys(&self) -> bool {
         self.ask_again_at != Instant::NEVER
     }
 
@@ -74,7 +74,7 @@ impl Rivalry {
         self.ask_again_at <= now
     }
 
-    /// The pause before the next question: as long as the answers took, and longer each time, up to `longest`.
+    /// The pause before the next round: as long as the answers took, and longer each time, up to `longest`.
     fn pause(&self, took: Duration, longest: Duration) -> Duration {
         let pause = took * (1 << self.kept.min(MAX_KEPT));
         pause.min(longest).max(SHORTEST)
@@ -82,7 +82,7 @@ impl Rivalry {
 }
 
 impl Round {
-    /// The first of the nodes that rivals have.
+    /// The lowest-numbered node on which a rival has the key.
     pub(super) fn first_rival_node(&self) -> Option<NodeId> {
         self.rivalry.rival_nodes.iter().next()
     }
@@ -90,13 +90,13 @@ impl Round {
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
         if self.rivalry.patience_ends == Instant::NEVER {
-            let patience = self.took(now, longest) * PATIENCE;
+            let patience = self.took(now, longest) * WAIT_FACTOR;
             self.rivalry.patience_ends = now + patience.max(SHORTEST);
         }
     }
 
-    /// Keeps the votes. Asks the other nodes again when the rivals have had time to yield.
-    pub(super) fn keep_votes(&mut self, now: Instant, longest: Duration) {
+    /// Keeps the keys. Asks the other nodes again when the rivals have had time to release their keys.
+    pub(super) fn keep_keys(&mut self, now: Instant, longest: Duration) {
         let pause = self.rivalry.pause(self.took(now, longest), longest);
         self.rivalry.ask_again_at(now + pause);
     }
@@ -107,7 +107,7 @@ impl Round {
     }
 }
 
-/// What to do next in a round that a node has refused, without waiting for `late` nodes. With `None`, the votes decide.
+/// What to do next in a round with contended nodes, without waiting for `late` nodes. With `None`, the votes decide.
 pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.contended.difference(round.token_too_low);
@@ -124,11 +124,12 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
     let pending = round.pending();
     let (silent, expected) = (pending.intersection(late), pending.difference(late));
     let first = round.granted.union(rivals).union(expected).iter().next();
-    let has_first_node = first.is_some_and(|node| round.granted.contains(node));
+    let wins_tie_break = first.is_some_and(|node| round.granted.contains(node));
     let answered = round.granted.union(round.contended);
     if answered.len() < group.needed {
-        // No client can win without a further node. So the client that has the first node also waits for late ones.
-        let goes_on = round.decision() == Decision::Lost && has_first_node;
+        // Fewer nodes than a quorum have answered, so no client can win yet. The winner of the tie-break waits even for late
+        // nodes.
+        let goes_on = round.decision() == Decision::Lost && wins_tie_break;
         return (!expected.is_empty() || goes_on).then_some(SplitStep::Wait);
     }
     let can_win = group.suffices_without(round.contended.union(round.failed).union(silent));
@@ -136,12 +137,12 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
         return Some(SplitStep::Wait);
     }
     if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
-        return Some(SplitStep::Yield);
+        return Some(SplitStep::ReleaseKeys);
     }
     Some(match first {
-        Some(_) if has_first_node => SplitStep::KeepVotes,
+        Some(_) if wins_tie_break => SplitStep::KeepKeys,
         Some(first) if expected.contains(first) => SplitStep::Wait,
-        Some(_) | None => SplitStep::Yield,
+        Some(_) | None => SplitStep::ReleaseKeys,
     })
 }
 
@@ -153,9 +154,10 @@ pub(super) fn late_nodes(
     round: &Round,
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
-    // Without rivals, the vote of a slow node may be our only chance. But that node may have frozen since.
+    // Without rivals, the vote of a slow node may be our only chance. But that node may hang by now.
     let is_patient = is_early && round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
-    // Keep the nodes where the former owner's key was deleted. Other waiters would take our release for that of the former owner.
+    // Keep our keys where the key of the former holder was deleted. If we released them, other waiters would think that the
+    // former holder had released the lock.
     let protects_owner = is_early && history.former_owner.is_unaware(cx.now);
     if protects_owner
         || may_wait_for_replicas(cx, round)
@@ -169,8 +171,9 @@ pub(super) fn late_nodes(
     }
 }
 
-/// Whether a silent node may still be waiting for its replicas. A refusal comes at once, but a grant waits for them, and perhaps for
-/// an earlier `WAIT`. The node may also be frozen, so half of the round stays for asking again.
+/// Whether a silent node may still be waiting for its replicas. A refusal comes at once, but a grant waits for them, and perhaps
+/// for an earlier `WAIT`. The node may also hang. So the client waits for at most half of the round, and uses the rest to ask
+/// again.
 fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
     cx.config.replication.is_some_and(|it| {
         let half = round.ends.duration_since(round.started) / 2;
@@ -242,7 +245,7 @@ mod tests {
 
     #[test]
     fn steps_from_a_table() {
-        use SplitStep::{KeepVotes, Wait, Yield};
+        use SplitStep::{KeepKeys, ReleaseKeys, Wait};
         let table = [
             // it has won, whatever the other nodes answer
             ("ggr", None),
@@ -253,24 +256,24 @@ mod tests {
             // the third node decides
             ("gr.", Some(Wait)),
             ("rg.", Some(Wait)),
-            // it is silent: the client that has the first node goes on
-            ("grl", Some(KeepVotes)),
-            ("rgl", Some(Yield)),
-            ("lgr", Some(KeepVotes)),
-            ("lrg", Some(Yield)),
-            ("grf", Some(KeepVotes)),
-            ("rgf", Some(Yield)),
+            // it is silent: the winner of the tie-break goes on
+            ("grl", Some(KeepKeys)),
+            ("rgl", Some(ReleaseKeys)),
+            ("lgr", Some(KeepKeys)),
+            ("lrg", Some(ReleaseKeys)),
+            ("grf", Some(KeepKeys)),
+            ("rgf", Some(ReleaseKeys)),
             // three clients have one vote each
-            ("grr", Some(KeepVotes)),
-            ("rgr", Some(Yield)),
-            ("rr.", Some(Yield)),
+            ("grr", Some(KeepKeys)),
+            ("rgr", Some(ReleaseKeys)),
+            ("rr.", Some(ReleaseKeys)),
             (".rr", Some(Wait)),
-            ("lrr", Some(Yield)),
+            ("lrr", Some(ReleaseKeys)),
             // a crashed client has left its key on a node
-            ("hgr", Some(KeepVotes)),
-            ("hrg", Some(Yield)),
-            ("ghr", Some(KeepVotes)),
-            ("ghl", Some(Yield)),
+            ("hgr", Some(KeepKeys)),
+            ("hrg", Some(ReleaseKeys)),
+            ("ghr", Some(KeepKeys)),
+            ("ghl", Some(ReleaseKeys)),
             // too few nodes have answered
             ("r..", Some(Wait)),
             ("rll", None),
@@ -279,32 +282,32 @@ mod tests {
             ("rglff", None),
             // only the token was too low, so the next round proposes a higher one
             ("go.", Some(Wait)),
-            ("gol", Some(Yield)),
+            ("gol", Some(ReleaseKeys)),
             ("goo", None),
             ("oh.", None),
             // a rival has the only node that would accept our token
-            ("ogr", Some(KeepVotes)),
-            ("org", Some(Yield)),
+            ("ogr", Some(KeepKeys)),
+            ("org", Some(ReleaseKeys)),
             // five nodes
             ("grgr.", Some(Wait)),
-            ("grgrl", Some(KeepVotes)),
-            ("rgrgl", Some(Yield)),
-            ("grrgr", Some(KeepVotes)),
-            ("rgrll", Some(Yield)),
-            ("grrll", Some(KeepVotes)),
-            ("lgrrl", Some(KeepVotes)),
+            ("grgrl", Some(KeepKeys)),
+            ("rgrgl", Some(ReleaseKeys)),
+            ("grrgr", Some(KeepKeys)),
+            ("rgrll", Some(ReleaseKeys)),
+            ("grrll", Some(KeepKeys)),
+            ("lgrrl", Some(KeepKeys)),
             ("gr...", Some(Wait)),
             ("grlll", None),
             // seven, three of them frozen
-            ("grgrlll", Some(KeepVotes)),
-            ("rgrglll", Some(Yield)),
+            ("grgrlll", Some(KeepKeys)),
+            ("rgrglll", Some(ReleaseKeys)),
         ];
         for (votes, expected) in table {
             assert_eq!(step(votes), expected, "{votes}");
         }
     }
 
-    /// Three clients share the answering nodes in any way: one of them has a quorum, or exactly one keeps its votes.
+    /// Three clients share the answering nodes in any way: one of them has a quorum, or exactly one keeps its keys.
     #[test]
     fn one_client_goes_on() {
         for (nodes, silent) in [(3, 0), (3, 1), (5, 0), (5, 1), (5, 2), (7, 0), (7, 3)] {
@@ -318,7 +321,7 @@ mod tests {
                 };
                 let steps = [0, 1, 2].map(|client| step(&view(client)));
                 let count = |wanted| steps.iter().filter(|step| **step == wanted).count();
-                let (won, keep) = (count(None), count(Some(SplitStep::KeepVotes)));
+                let (won, keep) = (count(None), count(Some(SplitStep::KeepKeys)));
                 assert!(
                     keep <= 1 && won + keep >= 1,
                     "{split} of {nodes}: {steps:?}"

@@ -30,12 +30,12 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 /// pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
-/// In a [split vote](super::split_vote), the rival with the first node keeps its votes. Meanwhile, the pause after a message is
-/// multiplied by this. The message of the first node ends the pause, unless that node has frozen.
+/// A waiter that has lost the tie-break of a [split vote](super::split_vote) multiplies its pauses by this. It stops doing that
+/// when the node that broke the tie reports a release.
 const DURING_SPLIT_VOTE: u32 = 100;
 
-/// If the first node has sent no message for this long since a waiter expected one, it may be unable to publish. Then each release
-/// would look like a split vote, and the waiters would always be later than the last holder.
+/// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Then they
+/// would pause for long after each release, and the last holder would always win.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
@@ -227,8 +227,8 @@ impl Acquisition {
 
     /// The longest pause after a message, in rounds. Other owners still seem to have the key on the nodes `held_on`.
     ///
-    /// A rival that has the first node keeps its votes, and needs the nodes that the other rivals release. If a crowd asked for
-    /// these nodes at once, it would split their votes again, and each release would wake it again.
+    /// The winner of a tie-break keeps its keys, and needs the nodes that the other rivals release. If many waiters asked for
+    /// these nodes at once, they would split the votes again, and each release would wake them again.
     fn rounds_to_wait(&mut self, cx: &mut Context, held_on: NodeSet) -> u32 {
         let will_report = held_on.intersection(self.subscribed_on);
         let history = self.history_mut();
