@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The pauses are in [`wait`](super::wait), and the reasons of a failure in [`failure`](super::failure). The
-//! [`history`](super::history) decides whether a round is repeated at once.
+//! [`history`](super::history) decides whether a lost round gets an *immediate retry*: a new round without a pause.
 //!
 //! # Without a script
 //!
@@ -55,9 +55,9 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
 
-/// The most rounds in a row that the client repeats at once, mostly because only its token was wrong. Usually one repeat is enough. It
-/// takes more if other clients take and release the lock at the same time.
-const MOST_REPEATS: u32 = 8;
+/// The most immediate retries in a row. They mostly follow a round in which only the token was wrong, and usually one is enough.
+/// It takes more if other clients take and release the lock at the same time.
+const MOST_IMMEDIATE_RETRIES: u32 = 8;
 
 /// A lock that a caller has asked for, until it is granted or fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -203,7 +203,7 @@ impl Acquisition {
 
     pub(crate) fn on_timeout(&mut self, cx: &mut Context) -> Next {
         let is_past_deadline = self.request.wait.deadline() <= cx.now;
-        if self.repeat_waits_for_capacity() {
+        if self.retry_waits_for_capacity() {
             // the lock fails because the nodes are busy, and not because of its last token
             self.history_mut().last_round = None;
         }
@@ -252,13 +252,16 @@ impl Acquisition {
     pub(super) fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        // a repeated round goes before later requests, and keeps the lead of its token
         let history = self.history();
-        let repeated = history.last_round.as_ref().filter(|_| history.repeats > 0);
-        let began = repeated.map_or(cx.now, |round| round.rivalry.began);
+        let retried = history
+            .last_round
+            .as_ref()
+            .filter(|_| history.immediate_retries > 0);
+        // an immediate retry continues the series of its first round, whose age sets the lead of the token
+        let began = retried.map_or(cx.now, |round| round.rivalry.began);
         if !cx.capacity()(group) {
-            // a repeated round ranks by the arrival of its request, because its first round may have waited for capacity too
-            let rank = repeated.map_or(cx.now, |_| self.received);
+            // an immediate retry ranks by the arrival of its request, because its first round may have waited for capacity too
+            let rank = retried.map_or(cx.now, |_| self.received);
             cx.waiting_rounds.wait(self.id.index(), group, rank);
             let gives_up_at = match self.request.wait {
                 Wait::Try => ends,
@@ -745,16 +748,16 @@ impl Acquisition {
         self.release_round(cx, &round, is_adopted);
         let wait = self.request.wait;
         let history = self.history_mut();
-        if history.prepare_repeat(cx, &round) {
-            history.repeats += 1;
+        if history.prepare_immediate_retry(cx, &round) {
+            history.immediate_retries += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
-            if in_time && history.repeats <= MOST_REPEATS {
+            if in_time && history.immediate_retries <= MOST_IMMEDIATE_RETRIES {
                 // the lock was free, so the new round follows as soon as the nodes have capacity
                 history.note_round(cx, round);
                 return self.ask_nodes_until(cx, round.ends);
             }
         }
-        history.repeats = 0;
+        history.immediate_retries = 0;
         history.counters.on_pause();
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
         if is_last || reason == AcquireFailure::Rejected {

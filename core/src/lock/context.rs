@@ -50,7 +50,7 @@ pub(crate) struct Context {
     pub(crate) renewals: Renewals,
     /// Nodes with many unanswered commands; see [`busy_from`](Self::busy_from).
     pub(crate) busy: NodeSet,
-    /// Locks whose next round waits for capacity, oldest first. A repeated round ranks by the arrival of its request.
+    /// Locks whose next round waits for capacity, oldest first. An immediate retry ranks by the arrival of its request.
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) rounds_before_connect: usize,

@@ -20,7 +20,7 @@ pub(super) struct Counters {
     floor: Option<u64>,
     /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
     ahead: Vec<(NodeId, u64)>,
-    /// Since the last pause, a round was repeated because its token was too high.
+    /// Since the last pause, the lock has retried with a lower token.
     was_lowered: bool,
 }
 

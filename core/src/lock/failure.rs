@@ -109,8 +109,8 @@ impl Acquisition {
     ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {
         let round = match &self.state {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
-            // a repeated round waits for capacity, so its last token is not the obstacle
-            State::BackingOff(_) if self.repeat_waits_for_capacity() => None,
+            // an immediate retry waits for capacity, so the last token is not the reason
+            State::BackingOff(_) if self.retry_waits_for_capacity() => None,
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
         let group = cx.group(&self.request.keys, cx.nodes.granting);

@@ -29,8 +29,8 @@ pub(crate) struct History {
     pub(super) unreplicated: Refusals,
     pub(super) former_owner: FormerOwner,
     pub(super) counters: Counters,
-    /// How many rounds since the last pause were repeated at once, mostly because the token was too low.
-    pub(super) repeats: u32,
+    /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
+    pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
     pub(super) slow: NodeSet,
 }
@@ -44,7 +44,7 @@ impl History {
         unreplicated: Refusals::NONE,
         former_owner: FormerOwner::NONE,
         counters: Counters::new(None),
-        repeats: 0,
+        immediate_retries: 0,
         slow: NodeSet::EMPTY,
     };
 
@@ -57,9 +57,9 @@ impl History {
         }
     }
 
-    /// Whether a lost round is worth repeating at once, because no other owner was in the way. If its token was too high, this
+    /// Whether a lost round is worth an immediate retry, because no other owner was in the way. If its token was too high, this
     /// prepares a lower one.
-    pub(super) fn prepare_repeat(&mut self, cx: &Context, round: &Round) -> bool {
+    pub(super) fn prepare_immediate_retry(&mut self, cx: &Context, round: &Round) -> bool {
         let was_too_high = !round.group.suffices_without(round.failed)
             && self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
         round.needs_higher_token()
@@ -102,7 +102,10 @@ impl History {
     /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
     pub(super) fn token_lead(&self, cx: &Context, rivalry: Rivalry) -> Duration {
-        if self.repeats == 0 || self.counters.highest().is_none() || self.has_met_own_token() {
+        if self.immediate_retries == 0
+            || self.counters.highest().is_none()
+            || self.has_met_own_token()
+        {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ

@@ -354,9 +354,9 @@ impl Acquisition {
         matches!(self.state, State::BackingOff(plan) if plan.no_capacity)
     }
 
-    /// Whether the lock must repeat its last round, and waits until the nodes have capacity for that.
-    pub(super) fn repeat_waits_for_capacity(&self) -> bool {
-        self.waits_for_capacity() && self.history().repeats > 0
+    /// Whether an immediate retry waits until the nodes have capacity.
+    pub(super) fn retry_waits_for_capacity(&self) -> bool {
+        self.waits_for_capacity() && self.history().immediate_retries > 0
     }
 
     /// Starts the round that has waited for capacity, unless the lock will give up before the round can end. If the overload lasts, the
