@@ -11,7 +11,7 @@ use quorlock_resp::encode;
 
 use super::{CoreClient, Output};
 use crate::cluster::endpoint::Endpoint;
-use crate::cluster::redirect::{Detour, Redirect};
+use crate::cluster::redirect::{Redirect, RedirectTarget};
 use crate::cluster::slots::SlotMap;
 use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
@@ -44,7 +44,7 @@ impl CoreClient {
             <= now
         {
             let seeds = self.find_seeds();
-            self.cluster.doubtful = seeds.difference(self.cluster.primaries);
+            self.cluster.fallback_seeds = seeds.difference(self.cluster.primaries);
             return seeds;
         }
         NodeSet::EMPTY
@@ -88,7 +88,7 @@ impl CoreClient {
                 self.want_slots(self.locks.cx.now);
             }
             self.locks
-                .handle_redirect(node, command, Detour { node: to, asking });
+                .handle_redirect(node, command, RedirectTarget { node: to, asking });
         }
     }
 
@@ -175,21 +175,21 @@ impl CoreClient {
         let is_older = has_map && sent < cluster.map_asked_at;
         // Use a newer map although the client has asked another node since. If the nodes are far away and slots keep moving, a
         // later question is always open.
-        let is_overtaken = cluster.asked.is_none_or(|(asked, _)| asked != node);
-        if is_older || is_overtaken && !is_first && !is_newer {
+        let is_superseded = cluster.asked.is_none_or(|(asked, _)| asked != node);
+        if is_older || is_superseded && !is_first && !is_newer {
             return;
         }
         // A seed may be cut off from the cluster. So ignore its map while the client holds a lock and can reach a primary.
-        let is_doubtful = cluster
-            .doubtful
+        let is_fallback = cluster
+            .fallback_seeds
             .difference(cluster.primaries)
             .contains(node);
         let reaches_primary = !cluster.primaries.intersection(ready).is_empty();
-        if is_doubtful && reaches_primary && self.locks.table.holds_lock() {
+        if is_fallback && reaches_primary && self.locks.table.holds_lock() {
             return self.want_slots_later();
         }
         // something has changed since the question
-        let is_old = cluster.wanted || is_overtaken;
+        let is_old = cluster.wanted || is_superseded;
         if !is_old {
             cluster.due = Instant::NEVER;
         }
@@ -286,7 +286,7 @@ impl CoreClient {
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));
             self.drop_requests(node, unanswered);
             self.locks.cx.remove_node(node);
-            self.cluster.doubtful.remove(node);
+            self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);
             self.cluster.without_map.remove(node);
         }

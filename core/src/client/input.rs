@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::Value;
 
-use super::{AFTER_MISS, CoreClient};
+use super::{AFTER_PARTIAL_ZADD, CoreClient};
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::{self, SlotsReply};
@@ -63,7 +63,7 @@ impl CoreClient {
             self.cut(node, problem);
         } else if let Err(error) = result {
             self.cut(node, problem_of(error));
-        } else if let Some(error) = found.outage {
+        } else if let Some(error) = found.unavailable {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
@@ -133,7 +133,7 @@ struct Found {
     /// When the question for the slots was sent, and its reply, which is empty if it could not be read.
     slots: Option<(Instant, SlotsReply)>,
     /// The node is of no use for a while.
-    outage: Option<ServerError>,
+    unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
     out_of_step: Option<Problem>,
     /// The requests of those replies. They get the answer `ConnectionLost`.
@@ -233,7 +233,7 @@ impl Reader<'_> {
                     self.locks.handle_clock(now, node, sample);
                 }
                 if let Some(line) = value.as_error() {
-                    self.note_outage(line);
+                    self.note_unavailable(line);
                 }
                 Some(answer)
             }
@@ -264,7 +264,7 @@ impl Reader<'_> {
                 // if a counter was not raised, the client asks by script for each lock
                 let has_raised_all = usize::try_from(raised) == Ok(count);
                 if !has_raised_all && count > 1 {
-                    *self.few_counters_until = now + AFTER_MISS;
+                    *self.few_counters_until = now + AFTER_PARTIAL_ZADD;
                 }
                 for command in self.deferred.coalesced.drain(..answered) {
                     let answer = RoundAnswer::RaiseCounter(Ok(has_raised_all));
@@ -290,7 +290,7 @@ impl Reader<'_> {
             }
             _ => {
                 let answer = if let Some(line) = value.as_error() {
-                    self.note_outage(line);
+                    self.note_unavailable(line);
                     // The error may be about one of the commands only. So each is sent again on its own, as if the server did not
                     // know the script.
                     let error = CommandError::Refused(ServerError::new(line).into_no_script());
@@ -307,10 +307,10 @@ impl Reader<'_> {
 
     /// Notes that the connection must end if the node runs a long script, is loading, or is a replica. Otherwise each new lock
     /// would leave a release that the node refuses again and again.
-    fn note_outage(&mut self, line: &[u8]) {
+    fn note_unavailable(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
-        if error.is_outage() {
-            self.found.outage = Some(error);
+        if error.is_unavailable() {
+            self.found.unavailable = Some(error);
         }
     }
 

@@ -41,12 +41,13 @@ const OPEN_WAITS: u8 = 2;
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_COALESCED: usize = 32;
 
-/// The most counters in one `ZADD` after a `ZADD` for several locks has missed one. A miss costs each lock of its `ZADD` two more
-/// round trips, each with a script. A lower limit would mean many more open commands, and so less capacity for rounds.
+/// The most counters in one `ZADD` after a `ZADD` for several locks has raised only some of its counters. That costs each of
+/// these locks two more round trips, each with a script. A lower limit would mean many more open commands, and so less capacity
+/// for rounds.
 const FEW_COUNTERS: usize = 4;
 
-/// How long the client keeps to [`FEW_COUNTERS`] after the last miss.
-const AFTER_MISS: Duration = Duration::from_secs(1);
+/// How long the client keeps to [`FEW_COUNTERS`] after the last such `ZADD`.
+const AFTER_PARTIAL_ZADD: Duration = Duration::from_secs(1);
 
 /// Locks over a group of nodes, as a state machine without I/O.
 ///
@@ -694,7 +695,7 @@ impl CoreClient {
         {
             link.ask_for_replicas(now);
         }
-        if link.session.in_flight() >= self.locks.cx.batch() {
+        if link.session.in_flight() >= self.locks.cx.max_unsent() {
             // `use_capacity` checks this more exactly
             self.locks.cx.busy.insert(node);
         }

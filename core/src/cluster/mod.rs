@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
     /// Since when the maps have named the same primaries, while at most half of the slots were on nodes that served the client.
     pub(crate) stuck_since: Option<Instant>,
     /// The seeds without slots that the client has gone back to for that reason.
-    pub(crate) doubtful: NodeSet,
+    pub(crate) fallback_seeds: NodeSet,
 }
 
 impl Cluster {
@@ -65,7 +65,7 @@ impl Cluster {
             wanted: false,
             attempts: 0,
             stuck_since: None,
-            doubtful: NodeSet::EMPTY,
+            fallback_seeds: NodeSet::EMPTY,
         }
     }
 

@@ -36,7 +36,7 @@ impl Redirect {
 
 /// The node that a [`Redirect`] has named.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Detour {
+pub(crate) struct RedirectTarget {
     pub(crate) node: NodeId,
     /// The node answers only after `ASKING`.
     pub(crate) asking: bool,

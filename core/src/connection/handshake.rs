@@ -158,7 +158,7 @@ impl Handshake {
         let error = reply.as_error().map(ServerError::new);
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
-            (_, Some(error)) if error.is_outage() => return Err(SessionError::Refused(error)),
+            (_, Some(error)) if error.is_unavailable() => return Err(SessionError::Refused(error)),
             (HandshakeStep::Hello, None)
                 if field(reply, b"mode").map(text) == Some(b"sentinel") =>
             {

@@ -22,8 +22,8 @@
 //! can be free again, and the next owner needs a higher one. If a command has not succeeded, the client sends the script to the
 //! same node. The script gives the reason, or grants the lock after all.
 //!
-//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not, that
-//! is a *miss*: the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
+//! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not raised,
+//! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
 //! The script does two more things, which are not needed here. It refuses commands that are executed late: here, the client ends
 //! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
@@ -43,7 +43,7 @@ use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Rivalry, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
-use crate::cluster::redirect::Detour;
+use crate::cluster::redirect::RedirectTarget;
 use crate::event::{AcquireFailure, Acquired, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -119,7 +119,7 @@ pub(crate) struct RetryPlan {
     /// Nodes where another owner seems to have the key.
     pub(super) held_on: NodeSet,
     /// A node has named this waiter as the next one in its queue.
-    pub(super) our_turn: bool,
+    pub(super) is_next: bool,
     /// The nodes are busy, or are connecting. The round starts when they have capacity, and at `at` the lock gives up.
     pub(super) no_capacity: bool,
 }
@@ -131,13 +131,13 @@ impl RetryPlan {
             at,
             no_quorum: false,
             held_on: NodeSet::EMPTY,
-            our_turn: false,
+            is_next: false,
             no_capacity: false,
         }
     }
 
-    /// Whether the lock waits for a latch; see [`Acquisition::sleep`].
-    pub(super) fn is_asleep(&self) -> bool {
+    /// Whether the lock waits for a latch; see [`Acquisition::wait_for_latch`].
+    pub(super) fn waits_for_latch(&self) -> bool {
         self.at == Instant::NEVER && !self.no_capacity
     }
 }
@@ -209,8 +209,8 @@ impl Acquisition {
         }
         match &self.state {
             State::Acquiring(_) => self.on_round_timeout(cx, is_past_deadline),
-            // a sleeper waits for another lock, so its own last round is out of date
-            State::BackingOff(plan) if plan.is_asleep() => Next::FailQueued(None),
+            // the lock waits for another one, so its own last round is out of date
+            State::BackingOff(plan) if plan.waits_for_latch() => Next::FailQueued(None),
             State::BackingOff(_) if is_past_deadline => self.fail_between_rounds(cx, None),
             State::BackingOff(plan) if plan.no_capacity => {
                 Next::FailQueued(Some(AcquireFailure::Unreachable))
@@ -316,7 +316,7 @@ impl Acquisition {
         let (mut lead, mut seen) = (Duration::ZERO, None);
         if let Some(history) = &mut self.history {
             lead = history.token_lead(cx, rivalry);
-            history.counters.prepare_catch_up(cx, group);
+            history.counters.pass_high_counters(cx, group);
             seen = history.counters.highest();
         }
         let mut server_us = cx.nodes.server_us(cx.now + lead);
@@ -391,7 +391,7 @@ impl Acquisition {
         };
         let keys = self.request.keys.clone();
         let mut claim = round.claim(self.request.ttl, queue);
-        claim.catches_up = self.history().counters.catches_up(cx, round);
+        claim.allows_any_lead = self.history().counters.allows_any_lead(cx, round);
         let instruction = match adopts {
             Some(Detached { owner: from, .. }) => Instruction::HandOver {
                 from,
@@ -506,7 +506,7 @@ impl Acquisition {
         if answer == Ok(AcquireReply::Granted)
             && let Some(history) = &mut self.history
         {
-            history.former_owner.on_granted(cx.now, node);
+            history.former_holder.on_granted(cx.now, node);
             history.slow.insert(node);
         }
         match &mut self.state {
@@ -606,7 +606,7 @@ impl Acquisition {
     fn note_owner(&mut self, cx: &Context, node: NodeId, left: Duration) {
         // no owner renews a key that lasts longer than any lease, such as the mark of a finished job
         if left > cx.config.max_ttl.as_duration() {
-            return self.history_mut().former_owner.forget(node.into());
+            return self.history_mut().former_holder.forget(node.into());
         }
         let lease = self.request.ttl.as_duration();
         let Some(round) = self.latest_round() else {
@@ -619,7 +619,7 @@ impl Acquisition {
             round.rivalry.rival_nodes.insert(node);
         }
         if !is_outdated && self.request.adopts.is_none() && self.subscribed_on.contains(node) {
-            self.history_mut().former_owner.on_held(cx.now, node, left);
+            self.history_mut().former_holder.on_held(cx.now, node, left);
         }
     }
 
@@ -687,8 +687,8 @@ impl Acquisition {
         };
         cx.learn_from(&round);
         if let Some(history) = &mut self.history {
-            if let Some(delay) = history.former_owner.delay(cx.now, &round) {
-                return self.wait_for_former_owner(cx, &round, cx.now + delay);
+            if let Some(delay) = history.former_holder.delay(cx.now, &round) {
+                return self.wait_for_former_holder(cx, &round, cx.now + delay);
             }
             history.contention.learn(Decision::Won);
         }
@@ -696,7 +696,7 @@ impl Acquisition {
     }
 
     /// The round has won, but the lock is granted only at `at`.
-    fn wait_for_former_owner(&mut self, cx: &mut Context, round: &Round, at: Instant) -> Next {
+    fn wait_for_former_holder(&mut self, cx: &mut Context, round: &Round, at: Instant) -> Next {
         if self.request.wait == Wait::Try {
             self.release_round(cx, round, false);
             return self.fail(cx, round, self.failure(cx, round));
@@ -725,7 +725,7 @@ impl Acquisition {
             waited: cx.now.duration_since(self.requested),
         }));
         if let Some(detached) = self.request.adopts {
-            adoption::delete_former_keys(cx, round, self.request.keys.clone(), detached.owner);
+            adoption::delete_detached_keys(cx, round, self.request.keys.clone(), detached.owner);
         }
         Some(Lease::new(
             cx,
@@ -831,7 +831,7 @@ impl Acquisition {
             return Next::Stay;
         };
         let (ends, rivalry) = if round.decision() == Decision::Won {
-            // The round has won, but the former owner must first notice its deleted key. Start afresh, to have a whole lease
+            // The round has won, but the former holder must first notice its deleted key. Start afresh, to have a whole lease
             // afterwards.
             (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
         } else {
@@ -848,7 +848,7 @@ impl Acquisition {
 
     /// These nodes vote again, because their clocks only seemed wrong. An open round starts afresh: it may have ignored their
     /// grants, or taken its token from a wrong clock.
-    pub(crate) fn on_skew_refuted(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
+    pub(crate) fn on_clocks_cleared(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
         if let State::Acquiring(round) = self.state
             && !round.group.voters.intersection(nodes).is_empty()
             && round.decision() != Decision::Won
@@ -882,7 +882,7 @@ impl Acquisition {
                 ..it.queue
             })
         });
-        // give the key back to the former owner, so that another client can still adopt it
+        // give the key back to the detached owner, so that another client can still adopt it
         let detached = self
             .adoption()
             .map(|it| NextOwner::detached(it.from, it.ends));
@@ -967,9 +967,10 @@ fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
         return false;
     }
     let others = cx.nodes.granting.union(round.awaited);
-    let (group, suspects) = (round.group, cx.nodes.suspects());
+    let (group, suspects) = (round.group, cx.nodes.with_suspect_clocks());
     let lacks_voters = !group.suffices_with(others) && group.suffices_with(others.union(suspects));
-    // the nodes that have refused may be the ones with wrong clocks, where keys outlive their leases
+    // The nodes that report another owner may be the ones with wrong clocks, and keep expired keys. So wait if the suspect nodes
+    // and those that are connecting could be a quorum without them.
     let may_be_outvoted =
         group.suffices_with(suspects.union(round.awaited).difference(round.contended));
     lacks_voters || may_be_outvoted
@@ -1010,7 +1011,7 @@ impl Acquisition {
         cx: &mut Context,
         node: NodeId,
         attempt: u32,
-        to: Detour,
+        to: RedirectTarget,
     ) -> Option<Next> {
         let State::Acquiring(round) = &mut self.state else {
             return None;

@@ -1,10 +1,10 @@
 //! When a client gives up adopting a lock, and what it leaves on the nodes.
 //!
 //! A holder can detach its lock, and then another client adopts it. The rounds of an adoption send a handover in place of an acquire:
-//! a node grants it only if it still has the key of the former owner.
+//! a node grants it only if it still has the key of the detached owner.
 //!
 //! Several clients may try that at the same time, and each may get some of the nodes. After a lost round, a client gives its keys back
-//! to the former owner, so that one of them can still win.
+//! to the detached owner, so that one of them can still win.
 
 use super::context::Context;
 use super::history::History;
@@ -60,9 +60,9 @@ pub(super) const fn needs_more_answers(round: &Round) -> bool {
         && !round.group.suffices_without(may_refuse)
 }
 
-/// A round has won. Deletes the former owner's key on the other nodes, because it would block a repair and outlast our release.
-pub(super) fn delete_former_keys(cx: &mut Context, round: &Round, keys: Keys, former: Owner) {
+/// A round has won. Deletes the detached owner's key on the other nodes, because it would block a repair and outlast our release.
+pub(super) fn delete_detached_keys(cx: &mut Context, round: &Round, keys: Keys, detached: Owner) {
     let reachable = cx.nodes.connected.union(cx.nodes.awaited);
     let others = round.group.voters.difference(round.granted);
-    cx.delete_key(keys, former, others.intersection(reachable));
+    cx.delete_key(keys, detached, others.intersection(reachable));
 }

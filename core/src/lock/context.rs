@@ -9,7 +9,7 @@ use super::contention::MAX_RIVALS;
 use super::next_owner::HandoverResult;
 use super::release::PendingRelease;
 use super::round::{AcquireWindow, Round};
-use crate::cluster::redirect::{Detour, Redirects};
+use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
 use crate::event::{Event, NodeChange, Warning};
@@ -31,7 +31,7 @@ const HEAD_START: u32 = 2 * MAX_RIVALS;
 /// See [`Context::turn`].
 const SHORTEST_TURN: Duration = Duration::from_millis(100);
 
-/// How far the tokens of a burst may get ahead of the first one, in µs. That is enough for a batch of rounds.
+/// How far the tokens of a burst may get ahead of the first one, in µs. That is enough for the rounds that start together.
 const LONGEST_SPREAD_US: u64 = 4_000;
 
 /// Everything that a lock uses besides its own state.
@@ -188,29 +188,32 @@ impl Context {
     }
 
     /// A quarter of [`Limits::in_flight`](crate::Limits). No round starts while this many commands are unsent. A node is busy if
-    /// about this many are unanswered. Both together are half of the limit, the most that acquires may use.
-    pub(crate) fn batch(&self) -> usize {
+    /// about this many are unanswered. So unsent and unanswered commands together reach about half of `in_flight`, which is all
+    /// that acquires may use.
+    pub(crate) fn max_unsent(&self) -> usize {
         self.config.limits.in_flight / 4
     }
 
     /// The number of unanswered commands at which a node is busy.
     pub(crate) fn busy_from(&self, node: NodeId) -> usize {
-        self.batch() + self.uncounted_on(node)
+        self.max_unsent() + self.uncounted_on(node)
     }
 
-    /// The number of open renewals on a node, up to one batch. They do not count against the limit for acquires, because a client
-    /// with many locks keeps that many open for seconds.
+    /// The number of open renewals on a node, up to [`max_unsent`](Self::max_unsent). They do not count against the limit for
+    /// acquires, because a client with many locks keeps that many open for seconds.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
-        self.renewals.open_on(node).min(self.batch())
+        self.renewals.open_on(node).min(self.max_unsent())
     }
 
-    /// Returns a function that tells whether a lock of a group may start a round now. A group without a quorum has capacity, because
-    /// its rounds end at once, or wait for nodes that are connecting. Only a batch of rounds may wait for these nodes, because a new
-    /// connection gets all their commands at the same time.
+    /// Backpressure: returns a function that tells whether a group has capacity, so that a round may start now.
+    ///
+    /// A round may start if a quorum of the nodes is not busy. It may also start if too few nodes vote: then it fails at once, or
+    /// waits for nodes that are connecting. At most [`max_unsent`](Self::max_unsent) rounds wait like that, because a new
+    /// connection gets all their commands at once.
     pub(crate) fn capacity(&self) -> impl Fn(Group) -> bool + use<> {
         let (granting, busy) = (self.nodes.granting, self.busy);
-        let may_send = self.commands.len() < self.batch();
-        let counted = if self.rounds_before_connect < self.batch() {
+        let may_send = self.commands.len() < self.max_unsent();
+        let counted = if self.rounds_before_connect < self.max_unsent() {
             granting
         } else {
             granting.union(self.nodes.awaited)
@@ -313,7 +316,7 @@ impl Context {
     }
 
     /// Whether the open releases have reached half of the limit at which they stop new locks.
-    fn is_crowded(&self) -> bool {
+    fn has_many_releases(&self) -> bool {
         let limits = self.config.limits;
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
     }
@@ -324,7 +327,7 @@ impl Context {
         let absent = group
             .voters
             .difference(self.nodes.responsive.union(may_hold));
-        if self.is_crowded() && group.suffices_without(absent) {
+        if self.has_many_releases() && group.suffices_without(absent) {
             absent
         } else {
             NodeSet::EMPTY
@@ -406,12 +409,12 @@ impl Context {
 
     /// Reports a release when its verdict is certain, and drops it when it is complete.
     pub(crate) fn settle_release(&mut self, id: Id) {
-        let is_crowded = self.is_crowded();
+        let has_many_releases = self.has_many_releases();
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
         let released = release.settle(self.now);
-        if is_crowded {
+        if has_many_releases {
             release.give_up_on_minority(&mut self.nodes);
         }
         if release.outstanding().is_empty() {
@@ -473,7 +476,7 @@ impl Context {
     }
 
     /// A node of a cluster has redirected a release.
-    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: Detour) {
+    pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: RedirectTarget) {
         let (release, connected) = (self.releases.get_mut(id), self.nodes.connected);
         if release.is_some_and(|release| release.redirect(self.now, node, to, connected)) {
             self.send_release(id, connected, false);

@@ -60,7 +60,7 @@ impl Counters {
             self.ahead.push((node, counter));
             self.ahead.sort_by_key(|(_, counter)| Reverse(*counter));
             let is_high_enough = |round: Round| {
-                let target = self.catch_up_target(cx, round.group)?;
+                let target = self.high_counter(cx, round.group)?;
                 Some(round.token > Some(FencingToken::new(target)))
             };
             if open.and_then(is_high_enough).unwrap_or(self.was_lowered) {
@@ -88,26 +88,27 @@ impl Counters {
         self.was_lowered = false;
     }
 
-    /// If the nodes of `group` must catch up, prepares the token for that.
-    pub(super) fn prepare_catch_up(&mut self, cx: &Context, group: Group) {
-        self.highest = self.catch_up_target(cx, group).or(self.highest);
+    /// If every quorum of `group` has a counter far ahead of the clocks, makes the next token pass that counter.
+    pub(super) fn pass_high_counters(&mut self, cx: &Context, group: Group) {
+        self.highest = self.high_counter(cx, group).or(self.highest);
     }
 
     /// Whether the nodes must accept the token of this round even if it is far ahead of their clocks.
-    pub(super) fn catches_up(&self, cx: &Context, round: &Round) -> bool {
-        let target = self.catch_up_target(cx, round.group);
+    pub(super) fn allows_any_lead(&self, cx: &Context, round: &Round) -> bool {
+        let target = self.high_counter(cx, round.group);
         target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
     }
 
     /// The counter that the next token must pass. `None` unless at least two nodes have counters far ahead of the clocks, and
     /// every quorum has one of these nodes. A single node may be wrong, so it can raise the result by at most [`longest_lead`].
-    fn catch_up_target(&self, cx: &Context, group: Group) -> Option<u64> {
+    fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);
         let spare_nodes = group.voters.len().saturating_sub(group.needed);
         let needed = counters.clone().nth(spare_nodes.max(1))?;
         let limit = needed.saturating_add(longest_lead(cx.config.max_ttl));
-        // our own grants raise counters too, and a counter may no longer be far ahead when a node reports it again
+        // include `highest`: our own grants may have raised a counter, and `ahead` lacks counters that the clocks have come close
+        // to
         let known = counters.chain(self.highest).filter(|it| *it <= limit);
         known.chain(self.floor).max()
     }

@@ -1,9 +1,9 @@
-//! Protects an owner whose key was deleted by hand.
+//! Protects a holder whose key was deleted by hand.
 //!
-//! A waiter notices this when it finds the lock free, although no node has reported a release and the lease of the owner has not
+//! A waiter notices this when it finds the lock free, although no node has reported a release and the lease of the holder has not
 //! ended.
 //!
-//! The owner notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its keys, so that
+//! The holder notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its keys, so that
 //! the renewal finds its keys. Only afterwards does the waiter get the lock. After a real release there is no delay: on each
 //! connection, the message of the release comes before the answer to a later acquire.
 
@@ -18,14 +18,14 @@ use crate::time::Instant;
 /// Added to the time until the next renewal, for slow networks and late timers.
 const MARGIN: Duration = Duration::from_millis(50);
 
-/// What a waiter knows about the owner before it.
+/// What a waiter knows about the holder before it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct FormerOwner {
+pub(crate) struct FormerHolder {
     /// Nodes where another owner had the key. They would have reported its release.
     held_on: Vec<Sighting>,
     /// Nodes that have granted the lock without such a report.
     deleted_on: NodeSet,
-    /// The former owner has noticed the loss by then.
+    /// The former holder has noticed the loss by then.
     notices_by: Instant,
 }
 
@@ -40,7 +40,7 @@ struct Sighting {
     first_left: Duration,
 }
 
-impl FormerOwner {
+impl FormerHolder {
     pub(crate) const NONE: Self = Self {
         held_on: Vec::new(),
         deleted_on: NodeSet::EMPTY,
@@ -65,7 +65,7 @@ impl FormerOwner {
         self.deleted_on.remove(node);
     }
 
-    /// The owner's lease is at least this long. `None` if no owner is known.
+    /// The holder's lease is at least this long. `None` if no holder is known.
     pub(crate) fn lease(&self) -> Option<Duration> {
         self.held_on.iter().map(|it| it.first_left).min()
     }
@@ -93,12 +93,12 @@ impl FormerOwner {
         self.forget(node.into());
     }
 
-    /// Whether a key was found deleted, and its owner may not have noticed that yet.
+    /// Whether a key was found deleted, and its holder may not have noticed that yet.
     pub(crate) fn is_unaware(&self, now: Instant) -> bool {
         !self.deleted_on.is_empty() && self.notices_by > now
     }
 
-    /// How much longer the waiter must wait for the former owner, although this round has won. `None` if it need not wait. It
+    /// How much longer the waiter must wait for the former holder, although this round has won. `None` if it need not wait. It
     /// need not if the grants are a quorum without the nodes in `deleted_on`. A later grant may complete that quorum.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
         let needs_deleted = round.granted.difference(self.deleted_on).len() < round.group.needed;
@@ -107,7 +107,7 @@ impl FormerOwner {
     }
 }
 
-/// The longest time until the owner's next renewal, given that we saw this much of its lease `left`. An owner renews after at
+/// The longest time until the holder's next renewal, given that we saw this much of its lease `left`. A holder renews after at
 /// most a third of its lease, so `left` was at least two thirds. The result is half of `left`, plus a margin.
 fn next_renewal_within(left: Duration) -> Duration {
     left / 2 + left / 16 + MARGIN

@@ -51,7 +51,7 @@ impl Acquisition {
 
     /// Why a round has not won.
     pub(super) fn failure(&self, cx: &Context, round: &Round) -> AcquireFailure {
-        let free_in = self.history().former_owner.delay(cx.now, round);
+        let free_in = self.history().former_holder.delay(cx.now, round);
         if free_in.is_some() {
             return AcquireFailure::Contended { free_in };
         }
@@ -83,7 +83,7 @@ impl Acquisition {
 
     /// The nodes that have not granted the lock in a round, with their reasons.
     fn problems(&self, cx: &Context, round: &Round) -> Vec<(NodeId, Problem)> {
-        if self.history().former_owner.delay(cx.now, round).is_some() {
+        if self.history().former_holder.delay(cx.now, round).is_some() {
             let deleted = |node| (node, Problem::KeyDeleted);
             return round.granted.iter().map(deleted).collect();
         }
@@ -95,7 +95,14 @@ impl Acquisition {
                 .refusals
                 .of(node)
                 .filter(|it| matches!(it.problem, Problem::Server(_)));
-            let earlier = || Some(error.or_else(|| history.outages.of(node))?.problem.clone());
+            let earlier = || {
+                Some(
+                    error
+                        .or_else(|| history.unavailable.of(node))?
+                        .problem
+                        .clone(),
+                )
+            };
             let problem = self.problem_in(cx, round, node).or_else(earlier);
             Some((node, problem?))
         };
@@ -103,7 +110,7 @@ impl Acquisition {
     }
 
     /// Why this lock can't get the key. That also holds up the locks behind it.
-    pub(crate) fn obstacles(
+    pub(crate) fn why_blocked(
         &self,
         cx: &Context,
     ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {

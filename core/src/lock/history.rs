@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::contention::Contention;
 use super::context::Context;
 use super::counters::Counters;
-use super::deleted_key::FormerOwner;
+use super::deleted_key::FormerHolder;
 use super::round::{Rivalry, Round};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -24,10 +24,10 @@ pub(crate) struct History {
     pub(super) last_round: Option<Round>,
     pub(super) refusals: Refusals,
     /// Why nodes could not vote in the last lost round.
-    pub(super) outages: Refusals,
+    pub(super) unavailable: Refusals,
     /// For each node, the last grant that reached too few replicas.
     pub(super) unreplicated: Refusals,
-    pub(super) former_owner: FormerOwner,
+    pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
@@ -40,9 +40,9 @@ impl History {
         contention: Contention::NONE,
         last_round: None,
         refusals: Refusals::NONE,
-        outages: Refusals::NONE,
+        unavailable: Refusals::NONE,
         unreplicated: Refusals::NONE,
-        former_owner: FormerOwner::NONE,
+        former_holder: FormerHolder::NONE,
         counters: Counters::new(None),
         immediate_retries: 0,
         slow: NodeSet::EMPTY,
@@ -51,9 +51,10 @@ impl History {
     /// Keeps a round that another one will follow, and why nodes could not vote in it.
     pub(super) fn note_round(&mut self, cx: &Context, round: Round) {
         self.last_round = Some(round);
-        self.outages = Refusals::NONE;
+        self.unavailable = Refusals::NONE;
         for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
-            self.outages.note(node, (cx.now, round.number()), problem);
+            self.unavailable
+                .note(node, (cx.now, round.number()), problem);
         }
     }
 
@@ -113,10 +114,11 @@ impl History {
         cx.now.duration_since(rivalry.began).min(most)
     }
 
-    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if the
-    /// `ZADD` has missed the counter of another lock, or if the key was free only after our `SET`. No client has outbid this lock,
-    /// so its next token needs no lead. A lead can make a later `ZADD` miss. So if all locks of a `ZADD` used a lead, each miss
-    /// could cause several new ones, without end.
+    /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if a
+    /// shared `ZADD` raised our counter but not that of another lock, or if the key became free after our `SET`.
+    ///
+    /// No client has proposed a higher token, so the next one needs no lead. A lead would raise shared counters, and make more
+    /// `ZADD`s fail. Each failure could then cause several new ones, without end.
     fn has_met_own_token(&self) -> bool {
         self.last_round.as_ref().is_some_and(|round| {
             !round.scriptless.is_empty()

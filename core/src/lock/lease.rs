@@ -10,7 +10,7 @@ use super::fairness::Places;
 use super::next_owner::NextOwner;
 use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, Round, RoundAnswer};
-use crate::cluster::redirect::{Detour, Redirects};
+use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::event::{
     AcquireFailure, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
 };
@@ -82,7 +82,7 @@ struct Upkeep {
     failures: u32,
     /// Nodes that got the key back since the last renewal.
     repaired: NodeSet,
-    /// The former owner, if the lock was adopted. Boxed, because that is rare.
+    /// The detached owner, if the lock was adopted. Boxed, because that is rare.
     detached: Option<Box<Owner>>,
 }
 
@@ -392,7 +392,7 @@ impl Lease {
     }
 
     /// Why the locks behind this one can't get the key.
-    pub(crate) fn obstacles(
+    pub(crate) fn why_blocked(
         &self,
         now: Instant,
     ) -> (Option<AcquireFailure>, Vec<(NodeId, Problem)>) {
@@ -556,7 +556,7 @@ impl Lease {
             && let Some(owner) = &self.upkeep.detached
             && !cx.is_deleting(**owner, node)
         {
-            // Another client may still try to adopt the lock. It restores the former owner's key after each lost round, and takes it
+            // Another client may still try to adopt the lock. It restores the detached owner's key after each lost round, and takes it
             // again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
@@ -696,7 +696,7 @@ impl Lease {
             owner: cx.owner(self.owner),
             ttl: self.ttl,
             token: None,
-            catches_up: false,
+            allows_any_lead: false,
             deadline,
             queue: None,
         };
@@ -772,7 +772,12 @@ impl Lease {
     }
 
     /// A node of a cluster has redirected a renewal. Returns false if its answer no longer matters, or after too many redirects.
-    pub(crate) fn redirect_renewal(&mut self, cx: &mut Context, attempt: u32, to: Detour) -> bool {
+    pub(crate) fn redirect_renewal(
+        &mut self,
+        cx: &mut Context,
+        attempt: u32,
+        to: RedirectTarget,
+    ) -> bool {
         let is_current = self.attempt == attempt;
         let Some(renewal) = self.open_renewal().filter(|_| is_current) else {
             return false;

@@ -86,7 +86,7 @@ impl NextOwner {
             owner: self.owner,
             ttl: Ttl::nearest(self.until.duration_since(now).max(self.shortest)),
             token: None,
-            catches_up: false,
+            allows_any_lead: false,
             deadline: self.until,
             queue: None,
         };

@@ -10,7 +10,7 @@ use core::time::Duration;
 use super::fairness::{FairQueue, Places};
 use super::next_owner::{HandoverResult, NextOwner};
 use super::round::AcquireWindow;
-use crate::cluster::redirect::{Detour, Redirects};
+use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::config::Backoff;
 use crate::event::{LockId, ReleaseReport, Released, Verdict};
 use crate::keys::Keys;
@@ -25,7 +25,7 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// How long after the end of the lease a release still waits for a node that can't be reached. The node has our key only if it
 /// executes the acquire that late, and then only for one lease.
-const PATIENCE: Duration = Duration::from_mins(1);
+const GIVE_UP_AFTER: Duration = Duration::from_mins(1);
 
 /// How long the caller of `finish` waits for the nodes at most.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -339,7 +339,7 @@ impl PendingRelease {
         &mut self,
         now: Instant,
         node: NodeId,
-        to: Detour,
+        to: RedirectTarget,
         connected: NodeSet,
     ) -> bool {
         self.pending.remove(node);
@@ -369,7 +369,7 @@ impl PendingRelease {
 
     /// Gives up on nodes that can't be reached, if it is time for that. Returns the verdict once, when it is certain or due.
     pub(crate) fn settle(&mut self, now: Instant) -> Option<Released> {
-        if self.keys_end + PATIENCE <= now {
+        if self.keys_end + GIVE_UP_AFTER <= now {
             self.unsent = NodeSet::EMPTY;
             self.retrying = NodeSet::EMPTY;
         }
@@ -541,7 +541,7 @@ impl PendingRelease {
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let report_by = self.report_to.map_or(Instant::NEVER, |to| to.report_by);
         let unless_past = |at| if at > now { at } else { Instant::NEVER };
-        let next = unless_past(report_by).min(unless_past(self.keys_end + PATIENCE));
+        let next = unless_past(report_by).min(unless_past(self.keys_end + GIVE_UP_AFTER));
         if self.retrying.is_empty() {
             next
         } else {

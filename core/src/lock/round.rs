@@ -156,7 +156,7 @@ impl Round {
             owner: self.owner,
             ttl,
             token: self.token,
-            catches_up: false,
+            allows_any_lead: false,
             deadline: self.ends,
             queue,
         }

@@ -158,8 +158,8 @@ pub(super) fn late_nodes(
     let is_patient = is_early && round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
     // Keep our keys where the key of the former holder was deleted. If we released them, other waiters would think that the
     // former holder had released the lock.
-    let protects_owner = is_early && history.former_owner.is_unaware(cx.now);
-    if protects_owner
+    let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
+    if protects_holder
         || may_wait_for_replicas(cx, round)
         || is_patient && needs_slow_nodes(request, history, round)
     {

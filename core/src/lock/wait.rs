@@ -39,7 +39,7 @@ const DURING_SPLIT_VOTE: u32 = 100;
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
-const FREE_ROUNDS: u32 = 8;
+const ROUNDS_WITHOUT_PAUSE: u32 = 8;
 
 /// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
 /// other clients have about the same deadline.
@@ -58,18 +58,18 @@ impl Acquisition {
         } else {
             cx.now + self.pause(cx, held_on, reason)
         };
-        let our_turn = self.waiter_id().is_some() && !round.freed.is_empty();
-        if our_turn && self.could_win_without(cx, held_on) {
+        let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
+        if is_next && self.could_win_without(cx, held_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
             at = cx.now;
-        } else if our_turn {
+        } else if is_next {
             at = at.min(soon(cx));
         }
         self.state = State::BackingOff(RetryPlan {
             at,
             no_quorum,
             held_on,
-            our_turn,
+            is_next,
             no_capacity: false,
         });
         Next::Paused
@@ -85,7 +85,10 @@ impl Acquisition {
             let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
             if self.can_rely_on_messages(cx, held_on) {
                 // the owner may have a shorter lease than we want
-                let (own, seen) = (self.request.ttl.as_duration(), &self.history().former_owner);
+                let (own, seen) = (
+                    self.request.ttl.as_duration(),
+                    &self.history().former_holder,
+                );
                 let lease = seen.lease().map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
             }
@@ -123,7 +126,7 @@ impl Acquisition {
             let reason = self.failure(cx, &last);
             return self.fail(cx, &last, reason);
         }
-        if !plan.our_turn && self.can_rely_on_messages(cx, plan.held_on) {
+        if !plan.is_next && self.can_rely_on_messages(cx, plan.held_on) {
             let reason = self.failure(cx, &last);
             plan.at = cx.now + self.pause(cx, plan.held_on, reason);
             self.state = State::BackingOff(plan);
@@ -165,10 +168,10 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// See [`FormerOwner::forget`](super::deleted_key::FormerOwner::forget).
+    /// See [`FormerHolder::forget`](super::deleted_key::FormerHolder::forget).
     pub(super) fn expect_no_release(&mut self, nodes: NodeSet) {
         if let Some(history) = &mut self.history {
-            history.former_owner.forget(nodes);
+            history.former_holder.forget(nodes);
         }
     }
 
@@ -178,7 +181,7 @@ impl Acquisition {
         let State::BackingOff(plan) = &mut self.state else {
             return Next::Stay;
         };
-        plan.our_turn |= is_fair;
+        plan.is_next |= is_fair;
         let held_on = plan.held_on;
         let at = if !self.could_win_without(cx, held_on) {
             if is_fair {
@@ -218,8 +221,12 @@ impl Acquisition {
         };
         let got_votes = !round.granted.union(history.slow).is_empty();
         let may_wake_others = self.request.keys.are_several() && got_votes;
-        if may_wake_others && self.attempt > FREE_ROUNDS && !self.has_met_rival() {
-            round.started + cx.config.timing.retry.pause(self.attempt - FREE_ROUNDS)
+        if may_wake_others && self.attempt > ROUNDS_WITHOUT_PAUSE && !self.has_met_rival() {
+            round.started
+                + cx.config
+                    .timing
+                    .retry
+                    .pause(self.attempt - ROUNDS_WITHOUT_PAUSE)
         } else {
             Instant::ORIGIN
         }
@@ -331,8 +338,9 @@ impl Acquisition {
         self.request.keys.are_several() && self.waits_in_client()
     }
 
-    /// Waits for a latch. From now on, an earlier outage is not the reason why the lock has to wait.
-    pub(crate) fn sleep(&mut self) {
+    /// Waits for a latch. If only failed nodes made the last round lose, forgets that round: a later error must not report an old
+    /// outage.
+    pub(crate) fn wait_for_latch(&mut self) {
         if let Some(history) = &mut self.history {
             history.last_round.take_if(|it| it.contended.is_empty());
         }
@@ -340,13 +348,14 @@ impl Acquisition {
     }
 
     /// Returns true if the lock waits for a latch. Then it needs no messages, because it asks the nodes when it gets the latch.
-    pub(crate) fn stop_listening_if_asleep(&mut self) -> bool {
-        let is_asleep = matches!(self.state, State::BackingOff(plan) if plan.is_asleep());
-        if is_asleep {
+    pub(crate) fn stop_listening_without_latch(&mut self) -> bool {
+        let waits_for_latch =
+            matches!(self.state, State::BackingOff(plan) if plan.waits_for_latch());
+        if waits_for_latch {
             let nodes = core::mem::take(&mut self.subscribed_on);
             self.expect_no_release(nodes);
         }
-        is_asleep
+        waits_for_latch
     }
 
     /// Whether the lock waits until the nodes have capacity for its round.

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use crate::cluster::redirect::{Detour, Redirects};
+use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::event::{Event, Holder, Inspected};
 use crate::keys::Keys;
 use crate::lock::context::Context;
@@ -113,7 +113,13 @@ impl Inspections {
     }
 
     /// A node of a cluster has redirected a question. Returns false if its answer no longer matters, or after too many redirects.
-    pub(super) fn redirect(&mut self, cx: &mut Context, node: NodeId, id: Id, to: Detour) -> bool {
+    pub(super) fn redirect(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        id: Id,
+        to: RedirectTarget,
+    ) -> bool {
         let Some(inspection) = self.open.get_mut(id) else {
             return false;
         };

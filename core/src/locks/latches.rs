@@ -1,8 +1,8 @@
 //! Which lock of several keys may ask the nodes.
 //!
 //! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
-//! can't get all latches sleeps. A lock that has lost a round gives its latches up. So there is no deadlock, and a waiter for a
-//! held key does not hold up the waiters for its other keys.
+//! can't get all latches waits for them. A lock that has lost a round gives its latches up. So there is no deadlock, and a waiter
+//! for a held key does not hold up the waiters for its other keys.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) struct Latches {
     taken: BTreeMap<Bytes, Id>,
     /// The locks that wait for the latch of a key, oldest first. A lock waits for one latch at a time. After a lost round it
     /// counts as new. Otherwise, old waiters for held keys could pass a latch to each other without end.
-    sleepers: BTreeSet<(Bytes, Instant, Id)>,
+    waiters: BTreeSet<(Bytes, Instant, Id)>,
 }
 
 impl Latches {
@@ -31,14 +31,14 @@ impl Latches {
             .find(|(_, other)| **other != id)
     }
 
-    /// Gives a lock all its latches and returns true, or makes it a sleeper. If it `reserves`, it gets the free latches in any case.
+    /// Gives a lock all its latches and returns true, or makes it wait. If it `reserves`, it gets the free latches in any case.
     pub(super) fn take(&mut self, locks: &Table, id: Id, reserves: bool) -> bool {
         let Some(lock) = locks.get(id).acquisition else {
             return false;
         };
         let blocked = self.blocker(locks, id).map(|(key, _)| key.clone());
         for key in lock.request.keys.iter() {
-            self.sleepers.remove(&(key.clone(), lock.waits_since, id));
+            self.waiters.remove(&(key.clone(), lock.waits_since, id));
             if blocked.is_none() || reserves {
                 self.taken.entry(key.clone()).or_insert(id);
             }
@@ -46,12 +46,12 @@ impl Latches {
         let Some(key) = blocked else {
             return true;
         };
-        self.sleepers.insert((key, lock.waits_since, id));
+        self.waiters.insert((key, lock.waits_since, id));
         false
     }
 
-    /// Frees the latches of a lock, and ends its sleep. The latches go to the oldest sleepers that can use them. Their timers start
-    /// the rounds, so the release of this lock goes first, and nothing recurses.
+    /// Frees the latches of a lock, and ends its wait for them. The latches go to the oldest waiters that can use them. Their
+    /// timers start the rounds, so the release of this lock goes first, and nothing recurses.
     pub(super) fn pass(&mut self, locks: &mut Table, cx: &mut Context, id: Id) {
         let found = locks.get(id);
         let Some(keys) = found.keys().filter(|keys| keys.are_several()).cloned() else {
@@ -62,21 +62,21 @@ impl Latches {
                 self.taken.remove(key);
             }
             if let Some(lock) = found.acquisition {
-                self.sleepers.remove(&(key.clone(), lock.waits_since, id));
+                self.waiters.remove(&(key.clone(), lock.waits_since, id));
             }
         }
-        // Now and then, the oldest sleeper reserves its free keys and pauses. Other clients can get them meanwhile, and its other
-        // keys may become free. Without that, a busy client would starve this sleeper and the other clients.
+        // Now and then, the oldest waiter reserves its free keys and pauses. Other clients can get them meanwhile, and its other
+        // keys may become free. Without that, a busy client would starve this waiter and the other clients.
         let one_in = u64::from(cx.config.max_handovers) + 1;
         let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
-        // A rival needs the nodes that a lost round gives back. If the next sleeper took them at once, no client might ever win.
+        // A rival needs the nodes that a lost round gives back. If the next waiter took them at once, no client might ever win.
         let pauses = reserves || found.acquisition.is_some_and(Acquisition::has_met_rival);
-        // If requests come faster than they are served, the oldest sleeper is always about to give up, and no round would win.
+        // If requests come faster than they are served, the oldest waiter is always about to give up, and no round would win.
         let gives_up = found.acquisition.is_some_and(|it| it.is_out_of_time(cx));
         while let Some((since, next, key)) = keys.iter().filter_map(|key| self.next(key)).min() {
-            let sleeper = locks.get(next).acquisition;
-            if gives_up && sleeper.is_some_and(|it| it.is_out_of_time(cx)) {
-                self.sleepers.remove(&(key.clone(), since, next));
+            let waiter = locks.get(next).acquisition;
+            if gives_up && waiter.is_some_and(|it| it.is_out_of_time(cx)) {
+                self.waiters.remove(&(key.clone(), since, next));
             } else if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
                 locks.acquiring(next, |lock| lock.pause_until(at));
@@ -84,10 +84,10 @@ impl Latches {
         }
     }
 
-    /// The oldest sleeper of a key whose latch is free.
+    /// The oldest waiter of a key whose latch is free.
     fn next<'a>(&self, key: &'a Bytes) -> Option<(Instant, Id, &'a Bytes)> {
         let first = (key.clone(), Instant::ORIGIN, Id::MIN);
-        let (of, since, id) = self.sleepers.range(first..).next()?;
+        let (of, since, id) = self.waiters.range(first..).next()?;
         (of == key && !self.taken.contains_key(key)).then_some((*since, *id, key))
     }
 }

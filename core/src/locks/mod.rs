@@ -624,7 +624,7 @@ impl Locks {
                 if self.latches.take(&self.table, id, false) {
                     self.acquiring(id, Acquisition::ask_nodes);
                 } else {
-                    self.table.acquiring(id, Acquisition::sleep);
+                    self.table.acquiring(id, Acquisition::wait_for_latch);
                 }
             }
         }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::Locks;
-use crate::cluster::redirect::Detour;
+use crate::cluster::redirect::RedirectTarget;
 use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
 use crate::event::Warning;
@@ -58,10 +58,10 @@ impl Locks {
                     }
                 }
             }
-            let refuted = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
-            if !refuted.is_empty() {
+            let cleared = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
+            if !cleared.is_empty() {
                 for id in self.table.entries.ids() {
-                    self.acquiring(id, |lock, cx| lock.on_skew_refuted(cx, refuted));
+                    self.acquiring(id, |lock, cx| lock.on_clocks_cleared(cx, cleared));
                 }
             }
             for other in changed.difference(node.into()) {
@@ -112,11 +112,11 @@ impl Locks {
         if let Some(queue) = queue.filter(is_subscribed) {
             self.cx.nodes.note_message(node);
             let listeners = self.queues.listeners(queue);
-            let is_crowd = listeners.len() > MOST_LISTENERS;
+            let are_many = listeners.len() > MOST_LISTENERS;
             for lock in listeners {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
-                let stop = Acquisition::stop_listening_if_asleep;
-                if is_crowd && self.table.acquiring(lock, stop) == Some(true) {
+                let stop = Acquisition::stop_listening_without_latch;
+                if are_many && self.table.acquiring(lock, stop) == Some(true) {
                     self.queues.unsubscribe(&mut self.table, &self.cx, lock);
                 }
             }
@@ -186,7 +186,7 @@ impl Locks {
     }
 
     /// A node has not executed a command, and has named another node instead. This replaces the answer.
-    pub(crate) fn handle_redirect(&mut self, node: NodeId, id: CommandId, to: Detour) {
+    pub(crate) fn handle_redirect(&mut self, node: NodeId, id: CommandId, to: RedirectTarget) {
         let mut was_followed = false;
         match id.operation {
             Operation::Acquire | Operation::HandOver => {

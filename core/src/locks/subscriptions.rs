@@ -13,8 +13,8 @@
 //! No message is sent when a lease expires. For that, a lock has its timer.
 //!
 //! A lock of several keys gets the messages of all its keys. A node counts only if we are subscribed there for every key;
-//! otherwise we could miss a release. In a crowd, a lock that waits for a latch stops listening. It subscribes again after its next
-//! lost round.
+//! otherwise we could miss a release. If a key has many listeners, a lock that waits for a latch stops listening. It subscribes
+//! again after its next lost round.
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -26,7 +26,7 @@ pub(crate) struct Table {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct TableEntry {
-    stage: Stage,
+    phase: Phase,
     position: Position,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct TableEntry {
 const _: () = assert!(size_of::<TableEntry>() <= 168);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Stage {
+enum Phase {
     /// With its name in [`Table::acquisitions`].
     Acquiring(Id),
     Granted(Lease),
@@ -117,7 +117,7 @@ impl Table {
                 .acquisitions
                 .insert(|_| Acquisition::new(id, request, cx));
             TableEntry {
-                stage: Stage::Acquiring(acquisition),
+                phase: Phase::Acquiring(acquisition),
                 position,
             }
         });
@@ -129,9 +129,9 @@ impl Table {
         let mut view = LockView::default();
         if let Some(entry) = self.entries.get(id) {
             view.queue = entry.position.queue();
-            match &entry.stage {
-                Stage::Acquiring(name) => view.acquisition = self.acquisitions.get(*name),
-                Stage::Granted(lease) => view.lease = Some(lease),
+            match &entry.phase {
+                Phase::Acquiring(slot) => view.acquisition = self.acquisitions.get(*slot),
+                Phase::Granted(lease) => view.lease = Some(lease),
             }
         }
         view
@@ -146,9 +146,9 @@ impl Table {
     ) -> Option<T> {
         let entry = self.entries.get_mut(id)?;
         let result = act(entry, &mut self.acquisitions);
-        let deadline = match &entry.stage {
-            Stage::Acquiring(name) => self.acquisitions.get(*name)?.next_deadline(),
-            Stage::Granted(lease) => lease.next_deadline(),
+        let deadline = match &entry.phase {
+            Phase::Acquiring(slot) => self.acquisitions.get(*slot)?.next_deadline(),
+            Phase::Granted(lease) => lease.next_deadline(),
         };
         self.entries.set_timer(id, deadline);
         result
@@ -157,10 +157,10 @@ impl Table {
     /// Lets a lock act. `None` if it has ended.
     pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
         self.change(id, |entry, acquisitions| {
-            Some(act(match &mut entry.stage {
-                Stage::Acquiring(name) => Lock::Acquiring(acquisitions.get_mut(*name)?),
-                Stage::Granted(lease) if lease.is_held => Lock::Held(lease),
-                Stage::Granted(lease) => Lock::Lost(lease),
+            Some(act(match &mut entry.phase {
+                Phase::Acquiring(slot) => Lock::Acquiring(acquisitions.get_mut(*slot)?),
+                Phase::Granted(lease) if lease.is_held => Lock::Held(lease),
+                Phase::Granted(lease) => Lock::Lost(lease),
             }))
         })
     }
@@ -186,21 +186,21 @@ impl Table {
         validity: Validity,
     ) -> Option<(Id, Contention)> {
         self.change(id, |entry, acquisitions| {
-            let Stage::Acquiring(name) = entry.stage else {
+            let Phase::Acquiring(slot) = entry.phase else {
                 return None;
             };
-            let acquisition = acquisitions.get(name)?;
+            let acquisition = acquisitions.get(slot)?;
             let contention = acquisition.history().contention;
-            entry.stage = Stage::Granted(acquisition.lease(cx, validity)?);
-            acquisitions.remove(name);
+            entry.phase = Phase::Granted(acquisition.lease(cx, validity)?);
+            acquisitions.remove(slot);
             Some((entry.position.queue()?, contention))
         })
     }
 
     pub(super) fn remove(&mut self, id: Id) {
         if let Some(entry) = self.entries.get(id) {
-            if let Stage::Acquiring(name) = entry.stage {
-                self.acquisitions.remove(name);
+            if let Phase::Acquiring(slot) = entry.phase {
+                self.acquisitions.remove(slot);
             }
             self.leave(entry.position);
             self.entries.remove(id);
@@ -219,8 +219,8 @@ impl Table {
 
     /// Whether any lock is held.
     pub(crate) fn holds_lock(&self) -> bool {
-        let mut stages = self.entries.values().map(|entry| &entry.stage);
-        stages.any(|stage| matches!(stage, Stage::Granted(lease) if lease.is_held))
+        let mut phases = self.entries.values().map(|entry| &entry.phase);
+        phases.any(|phase| matches!(phase, Phase::Granted(lease) if lease.is_held))
     }
 
     /// The lock that is alone with this key.

@@ -133,13 +133,13 @@ impl KeyQueues {
         let blocker = latches.blocker(locks, front);
         let blocker = blocker.filter(|_| lock.needs_latches());
         let front = locks.get(blocker.map_or(front, |(_, other)| *other));
-        let holder = front.lease.map(|it| it.obstacles(cx.now));
+        let holder = front.lease.map(|it| it.why_blocked(cx.now));
         // If the front has not lost a round yet, prefer the reason that this lock has inherited from the former front.
         let asker = front
             .acquisition
             .filter(|it| it.has_lost_round() || !lock.has_lost_round());
         let (mut known, mut problems) =
-            holder.unwrap_or_else(|| asker.unwrap_or(lock).obstacles(cx));
+            holder.unwrap_or_else(|| asker.unwrap_or(lock).why_blocked(cx));
         let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
         if is_of_ticket && lock.request.adopts.is_none() {
             // These problems belong to an adoption ahead of this lock, and the key may be free. Report only an outage.

@@ -121,7 +121,7 @@ struct NodeEntry {
     forced_quarantine: Option<QuarantineTerm>,
     /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
     /// bring back the keys that have expired.
-    suspect: Option<ServerClock>,
+    suspect_clock: Option<ServerClock>,
 }
 
 impl NodeEntry {
@@ -142,7 +142,7 @@ impl NodeEntry {
             read_clock_at: Instant::ORIGIN,
             is_skewed: false,
             forced_quarantine: None,
-            suspect: None,
+            suspect_clock: None,
         }
     }
 }
@@ -431,9 +431,9 @@ impl Nodes {
     fn force_quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             // the clocks of other nodes can end this quarantine early, unless it has a second cause
-            let is_refutable = matches!(term.cause, QuarantineCause::ClockApart(_))
+            let may_end_early = matches!(term.cause, QuarantineCause::ClockApart(_))
                 && entry.forced_quarantine.is_none();
-            entry.suspect = entry.clock.filter(|_| is_refutable);
+            entry.suspect_clock = entry.clock.filter(|_| may_end_early);
             entry.forced_quarantine = Some(term);
         }
     }
@@ -474,7 +474,7 @@ impl Nodes {
         entry.clock = None;
         entry.is_skewed = false;
         entry.forced_quarantine = None;
-        entry.suspect = None;
+        entry.suspect_clock = None;
         ended
     }
 
@@ -518,39 +518,41 @@ impl Nodes {
     }
 
     /// The nodes that do not vote only because their clocks differ from those that are known so far.
-    pub(crate) fn suspects(&self) -> NodeSet {
+    pub(crate) fn with_suspect_clocks(&self) -> NodeSet {
         let is_suspect = |node: &NodeId| {
             let entry = self.entries.get(node.index());
-            entry.is_some_and(|entry| entry.suspect.is_some())
+            entry.is_some_and(|entry| entry.suspect_clock.is_some())
         };
         self.connected.iter().filter(is_suspect).collect()
     }
 
     /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
     /// Of only two clocks, [`take_skewed`](Self::take_skewed) suspects the one that is ahead, although the other one may be slow.
-    fn take_refuted(&mut self, most: Duration) -> NodeSet {
+    fn take_cleared_clocks(&mut self, most: Duration) -> NodeSet {
         let entry = |node: NodeId| self.entries.get(node.index());
         let witness = |node| {
             let entry = entry(node)?;
             // a clock that has jumped proves nothing
             let unsuspected = entry.clock.filter(|_| entry.forced_quarantine.is_none());
-            unsuspected.or(entry.suspect)
+            unsuspected.or(entry.suspect_clock)
         };
-        let is_refuted = |node: &NodeId| {
-            entry(*node).and_then(|it| it.suspect).is_some_and(|own| {
-                let clocks = self.connected.iter().filter_map(witness);
-                2 * clocks.filter(|it| own.skew(it) <= most).count() > self.members.len()
-            })
+        let is_cleared = |node: &NodeId| {
+            entry(*node)
+                .and_then(|it| it.suspect_clock)
+                .is_some_and(|own| {
+                    let clocks = self.connected.iter().filter_map(witness);
+                    2 * clocks.filter(|it| own.skew(it) <= most).count() > self.members.len()
+                })
         };
-        let refuted: NodeSet = self.connected.iter().filter(is_refuted).collect();
-        for node in refuted {
+        let cleared: NodeSet = self.connected.iter().filter(is_cleared).collect();
+        for node in cleared {
             if let Some(entry) = self.entries.get_mut(node.index()) {
                 entry.is_skewed = false;
                 entry.forced_quarantine = None;
-                entry.suspect = None;
+                entry.suspect_clock = None;
             }
         }
-        refuted
+        cleared
     }
 
     /// Updates the sets of nodes after a change of this node.

@@ -92,7 +92,7 @@ impl Nodes {
             return changed;
         }
         let most = config.max_ttl.as_duration() / 4;
-        for node in self.take_refuted(most) {
+        for node in self.take_cleared_clocks(most) {
             if let Some(Trust::Quarantined(term)) = self.trust(node)
                 && let QuarantineCause::ClockApart(_) = term.cause
                 && let Some(mut info) = self.info(node).cloned()
@@ -254,7 +254,7 @@ impl Nodes {
         if let Some(term) = entry.forced_quarantine.filter(|it| it.until > now) {
             self.quarantine(node, term);
         } else {
-            (entry.forced_quarantine, entry.suspect) = (None, None);
+            (entry.forced_quarantine, entry.suspect_clock) = (None, None);
             self.set_trust(node, Trust::Trusted);
         }
     }

@@ -119,7 +119,7 @@ pub struct Claim {
     pub token: Option<FencingToken>,
     /// The node must accept the token even if it is far ahead of the node's clock and counter. The client sets this if every quorum
     /// has a counter that is far ahead.
-    pub catches_up: bool,
+    pub allows_any_lead: bool,
     /// If a node executes the command after this time, the client does not need the lock any more.
     pub deadline: Instant,
     /// The place in the fair queue, if there is one.
@@ -362,7 +362,7 @@ impl Command {
             Some(token) => encode::bulk_integer(out, integer_of(token.get())),
             None => encode::bulk(out, b""),
         }
-        let lead = if claim.catches_up {
+        let lead = if claim.allows_any_lead {
             FencingToken::MAX.get()
         } else {
             longest_lead(node.max_ttl)

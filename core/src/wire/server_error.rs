@@ -105,7 +105,7 @@ impl ServerError {
     }
 
     /// Whether the server is of no use for a while: it runs a long script, loads its data, or is a replica.
-    pub(crate) fn is_outage(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         matches!(self.code(), "BUSY" | "LOADING" | "MASTERDOWN" | "READONLY")
     }
 
