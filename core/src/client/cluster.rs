@@ -92,7 +92,7 @@ impl CoreClient {
         }
     }
 
-    /// Asks for the map at `soonest`, or later if the last question was just before.
+    /// Asks for the map at `soonest`, or later if the client has just asked.
     pub(super) fn want_slots(&mut self, soonest: Instant) {
         if self.config.cluster.is_some() {
             let (cluster, least) = (&mut self.cluster, self.config.timing.refresh.pause(1));
@@ -164,8 +164,8 @@ impl CoreClient {
         SlotsReply::default()
     }
 
-    /// A node has answered the question for the slots. `reply` is empty if it has no usable map. Otherwise `sent` is the time of
-    /// the question.
+    /// A node has answered `CLUSTER SLOTS`. `reply` is empty if it has no usable map. Otherwise `sent` is when the command was
+    /// sent.
     pub(super) fn on_slots(&mut self, node: NodeId, sent: Instant, reply: SlotsReply) {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
@@ -173,8 +173,8 @@ impl CoreClient {
         let is_first = has_map && cluster.primaries.is_empty();
         let is_newer = has_map && cluster.map_asked_at < sent;
         let is_older = has_map && sent < cluster.map_asked_at;
-        // Use a newer map although the client has asked another node since. If the nodes are far away and slots keep moving, a
-        // later question is always open.
+        // Accept a map that is newer than ours, even if we have since asked another node. With distant nodes and moving slots, a
+        // later command is always open, so we would otherwise accept no map.
         let is_superseded = cluster.asked.is_none_or(|(asked, _)| asked != node);
         if is_older || is_superseded && !is_first && !is_newer {
             return;
@@ -188,7 +188,7 @@ impl CoreClient {
         if is_fallback && reaches_primary && self.locks.table.holds_lock() {
             return self.want_slots_later();
         }
-        // something has changed since the question
+        // something has changed since the client asked
         let is_old = cluster.wanted || is_superseded;
         if !is_old {
             cluster.due = Instant::NEVER;

@@ -53,7 +53,7 @@ impl CoreClient {
             .session
             .receive(now, bytes, |received| reader.take(received));
         let found = reader.found;
-        // this needs no new stall timer: that of the command before it is still running
+        // `WAIT` needs no stall timer of its own: the timer of the command before it is still running
         if !link.deferred.granted.is_empty() && link.deferred.open_waits == 0 {
             link.ask_for_replicas(now);
         }
@@ -130,7 +130,7 @@ struct Found {
     redirects: Vec<(CommandId, Redirect)>,
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
-    /// When the question for the slots was sent, and its reply, which is empty if it could not be read.
+    /// When `CLUSTER SLOTS` was sent, and its reply, which is empty if it could not be read.
     slots: Option<(Instant, SlotsReply)>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,

@@ -110,7 +110,7 @@ impl SlotMap {
     }
 
     /// The nodes that vote on a key. If the primary of its slot is not known, this is one of the `usable` nodes, which will name
-    /// the primary. If there is no usable node, it is the first node of `all` that connects.
+    /// the primary. If no node is usable, the group has `all` nodes, and needs one vote.
     pub(crate) fn group(&self, key: &[u8], usable: NodeSet, all: NodeSet) -> Group {
         let guess = || usable.iter().next();
         let voter = self.primary(HashSlot::of(key)).or_else(guess);

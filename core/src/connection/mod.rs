@@ -55,11 +55,11 @@ pub struct Session<T> {
 #[derive(Debug)]
 struct Expected<T> {
     sent: Instant,
-    question: Question<T>,
+    kind: CommandKind<T>,
 }
 
 #[derive(Debug)]
-enum Question<T> {
+enum CommandKind<T> {
     Command(T),
     Handshake,
     /// Answered by a push.
@@ -129,7 +129,7 @@ impl<T> Session<T> {
         self.answered = now;
         let handshake = Handshake::start(self.identity, &self.config, self.needs, &mut self.out);
         self.handshake = Some(handshake);
-        self.expect(now, Question::Handshake);
+        self.expect(now, CommandKind::Handshake);
     }
 
     /// The connection has ended. Returns the tags of the open commands, in the order in which they were sent.
@@ -141,35 +141,35 @@ impl<T> Session<T> {
         self.out.clear();
         self.unwritten = 0;
         let unanswered = core::mem::take(&mut self.queue).into_iter();
-        unanswered.filter_map(|expected| match expected.question {
-            Question::Command(tag) | Question::Subscribe(tag) => Some(tag),
-            Question::Handshake | Question::Unsubscribe { .. } => None,
+        unanswered.filter_map(|expected| match expected.kind {
+            CommandKind::Command(tag) | CommandKind::Subscribe(tag) => Some(tag),
+            CommandKind::Handshake | CommandKind::Unsubscribe { .. } => None,
         })
     }
 
     /// Sends an encoded command. Call this only after [`is_ready`](Self::is_ready) has returned true.
     pub fn send(&mut self, now: Instant, tag: T, command: &[u8]) {
         self.out.extend_from_slice(command);
-        self.expect(now, Question::Command(tag));
+        self.expect(now, CommandKind::Command(tag));
     }
 
     /// Sends an encoded `SUBSCRIBE` or `SSUBSCRIBE` for one channel. The server answers with a push.
     pub fn send_subscribe(&mut self, now: Instant, tag: T, command: &[u8]) {
         self.out.extend_from_slice(command);
-        self.expect(now, Question::Subscribe(tag));
+        self.expect(now, CommandKind::Subscribe(tag));
     }
 
     /// Sends an encoded `UNSUBSCRIBE` or `SUNSUBSCRIBE` for one channel. The session does not pass its answer on.
     pub fn send_unsubscribe(&mut self, now: Instant, command: &[u8]) {
         self.out.extend_from_slice(command);
         self.out.extend_from_slice(MARKER);
-        self.expect(now, Question::Unsubscribe { was_refused: false });
+        self.expect(now, CommandKind::Unsubscribe { was_refused: false });
     }
 
     /// Notes that the command just appended to `out` needs an answer.
-    fn expect(&mut self, sent: Instant, question: Question<T>) {
+    fn expect(&mut self, sent: Instant, kind: CommandKind<T>) {
         self.unwritten += 1;
-        self.queue.push_back(Expected { sent, question });
+        self.queue.push_back(Expected { sent, kind });
     }
 
     /// Reads bytes from the server, and calls `on` for everything that is complete. The session keeps the rest.
@@ -222,25 +222,27 @@ impl<T> Session<T> {
                 continue;
             }
             self.answered = now;
-            let Some(Expected { question, sent }) = self.queue.pop_front() else {
+            let Some(Expected { kind, sent }) = self.queue.pop_front() else {
                 break Err(SessionError::Unasked);
             };
-            match question {
+            match kind {
                 // a server refuses a subscription with an error, which is no push
-                Question::Command(tag) | Question::Subscribe(tag) => {
+                CommandKind::Command(tag) | CommandKind::Subscribe(tag) => {
                     on(Received::Reply(tag, reply.value(), sent));
                     continue;
                 }
-                Question::Unsubscribe { .. } if matches!(reply.value(), Value::Map(_)) => continue,
-                Question::Unsubscribe { was_refused: false }
-                    if reply.value().as_error().is_some() =>
-                {
-                    let question = Question::Unsubscribe { was_refused: true };
-                    self.queue.push_front(Expected { sent, question });
+                CommandKind::Unsubscribe { .. } if matches!(reply.value(), Value::Map(_)) => {
                     continue;
                 }
-                Question::Unsubscribe { .. } => break Err(SessionError::Unasked),
-                Question::Handshake => {}
+                CommandKind::Unsubscribe { was_refused: false }
+                    if reply.value().as_error().is_some() =>
+                {
+                    let kind = CommandKind::Unsubscribe { was_refused: true };
+                    self.queue.push_front(Expected { sent, kind });
+                    continue;
+                }
+                CommandKind::Unsubscribe { .. } => break Err(SessionError::Unasked),
+                CommandKind::Handshake => {}
             }
             let Some(handshake) = &mut self.handshake else {
                 break Err(SessionError::Unasked);
@@ -252,7 +254,7 @@ impl<T> Session<T> {
             self.unwritten += asked;
             self.queue.extend((0..asked).map(|_| Expected {
                 sent: now,
-                question: Question::Handshake,
+                kind: CommandKind::Handshake,
             }));
             match progress {
                 Err(error) => break Err(error),
@@ -417,9 +419,9 @@ fn read_push<T>(
     match text() {
         b"message" | b"smessage" => on(Received::Message(text(), text())),
         b"ssubscribe" | b"subscribe" => {
-            if let Some(Question::Subscribe(_)) = queue.front().map(|it| &it.question)
-                && let Some(Expected { sent, question }) = queue.pop_front()
-                && let Question::Subscribe(tag) = question
+            if let Some(CommandKind::Subscribe(_)) = queue.front().map(|it| &it.kind)
+                && let Some(Expected { sent, kind }) = queue.pop_front()
+                && let CommandKind::Subscribe(tag) = kind
             {
                 on(Received::Reply(tag, push, sent));
             }

@@ -88,7 +88,7 @@ pub(crate) enum State {
     Acquiring(Round),
     /// Waits for the first round, or for the next one.
     BackingOff(RetryPlan),
-    /// Another lock of this client wants or holds the key. This is the position in the queue behind it.
+    /// Another lock of this client wants or holds the key. The number sorts this lock in the key queue.
     Queued(u64),
 }
 
@@ -184,7 +184,7 @@ impl Acquisition {
         })
     }
 
-    /// The name of this lock in the fair queues, if it has asked for a place.
+    /// The id of this lock in the fair queues, if it has asked for a place.
     pub(super) fn waiter_id(&self) -> Option<WaiterId> {
         self.places?.queue.waiter
     }
@@ -526,15 +526,15 @@ impl Acquisition {
                 self.decide(cx)
             }
             State::BackingOff(_) if is_current => {
-                let refuses = matches!(
+                let is_contended = matches!(
                     answer,
                     Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_))
                 );
-                if !refuses {
+                if !is_contended {
                     return Next::Stay;
                 }
                 self.vote(cx, node, answer);
-                self.on_refusal_after_round(cx, node)
+                self.on_contended_after_round(cx, node)
             }
             // the answer is for an earlier round, whose release will undo any grant
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
@@ -769,7 +769,8 @@ impl Acquisition {
         history.contention.learn(Decision::Lost);
         history.slow = NodeSet::EMPTY;
         history.note_round(cx, round);
-        // Without a refusal, no message can help. A round that follows at once would fail in the same way, without end.
+        // If no node is contended, no message of a release will come. So pause: an immediate round would fail in the same way,
+        // again and again.
         let can_wait_for_message = !round.contended.is_empty() && adoption.is_none();
         if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
             self.back_off(cx, reason)
@@ -798,8 +799,8 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // A round that has just begun has few answers. So report why the previous round failed. If this is the first round, silent
-        // nodes count as failed only if it has lasted as long as the wait before it, and as long as two usual rounds.
+        // A round that has just begun has few answers. So report why the previous round failed. A first round blames its silent
+        // nodes only if it has run for two usual round times, and for as long as the request waited before it.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -1032,7 +1033,8 @@ impl Acquisition {
         Some(self.decide(cx))
     }
 
-    /// Whether a round stays open although it can't win at present. Other nodes of a cluster may still give it a voter.
+    /// Whether a round stays open although it can't win at present. Another node of the cluster may still name the primary of the
+    /// slot.
     fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
         if !cx.topology.is_cluster() {
             return false;

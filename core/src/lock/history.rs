@@ -31,7 +31,8 @@ pub(crate) struct History {
     pub(super) counters: Counters,
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
-    /// Nodes that have granted the lock since the last lost round. If they are late, they are slow, and not frozen.
+    /// Nodes that have granted the lock since the last lost round. They are alive, so a split vote may wait for them even if they
+    /// are late.
     pub(super) slow: NodeSet,
 }
 

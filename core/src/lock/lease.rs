@@ -753,7 +753,7 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
             self.renew_soon(cx);
-            // renew even sooner if the lock has a low index: 1 ms between two locks is enough to spread them
+            // lock number n renews after at most n ms, so a client with few locks repairs the node almost at once
             self.renew_by(cx.now + Duration::from_millis(self.id.index() as u64));
         }
     }

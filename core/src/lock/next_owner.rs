@@ -10,8 +10,9 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// A mark that is sent late still lasts this long, or three quarters of its span if that is shorter. Waiting clients look for the
-/// mark only once a second, or twice in its span, and run the job again if they miss it.
+/// If the client sends a mark with a delay, the node still keeps it for this long. A short mark lasts three quarters of the time
+/// that the caller has asked for. Waiting clients look for the mark only once a second, or twice in that time. If they miss it,
+/// they run the job again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// The owner to which a release gives the key, and how far the nodes have got with that.

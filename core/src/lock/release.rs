@@ -537,7 +537,8 @@ impl PendingRelease {
         })
     }
 
-    /// When the release has to act if no answer comes: to report, to repeat, or to give up. Only a repeat can be overdue.
+    /// When the release has to act if no answer comes: to report, to repeat, or to give up. The result is in the past only if the
+    /// release must be sent again.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let report_by = self.report_to.map_or(Instant::NEVER, |to| to.report_by);
         let unless_past = |at| if at > now { at } else { Instant::NEVER };

@@ -41,8 +41,8 @@ const MUTE_AFTER: Duration = Duration::from_secs(1);
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
 const ROUNDS_WITHOUT_PAUSE: u32 = 8;
 
-/// A waiter in a fair queue needs time for this many rounds. It takes its place and waits for a message, and the first waiters of
-/// other clients have about the same deadline.
+/// A waiter in a fair queue is out of time if this many rounds no longer fit before its deadline. It needs more time than other
+/// waiters: it must take a place, and then wait for the waiters of other clients.
 const FAIR_ROUNDS: u32 = 16;
 
 impl Acquisition {
@@ -101,8 +101,9 @@ impl Acquisition {
         }
     }
 
-    /// A node has refused after the round was lost. Perhaps the lock knows now how long to wait.
-    pub(super) fn on_refusal_after_round(&mut self, cx: &mut Context, node: NodeId) -> Next {
+    /// A node has reported another owner or an earlier waiter after the round was lost. Perhaps the lock knows now how long to
+    /// wait.
+    pub(super) fn on_contended_after_round(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let last = self.history.as_mut().and_then(|it| it.last_round.as_mut());
         let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
             return Next::Stay;
@@ -152,8 +153,8 @@ impl Acquisition {
                 return self.ask_if_freed(cx, round);
             }
             State::BackingOff(plan) => {
-                // If the node has not refused, this may be the message of our own release. In a cluster, the slot may have moved
-                // since.
+                // If the node has reported no other owner, this may be the message of our own release. In a cluster, the slot may
+                // have moved since.
                 let is_news = if cx.topology.is_cluster() {
                     !core::mem::take(&mut plan.held_on).is_empty()
                 } else {
@@ -189,21 +190,21 @@ impl Acquisition {
             } else if self.can_rely_on_messages(cx, held_on.intersection(self.subscribed_on)) {
                 return Next::Stay;
             } else {
-                // a node sends no message if it has no subscription, or if it is late and has no key
+                // A message may never come: we have no subscription on a node, or a late node has no key to release.
                 cx.now + cx.random.jitter(cx.config.timing.retry.longest)
             }
         } else if is_fair {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            // Sometimes there is no pause. Otherwise a holder that asks again right after its release would always be first.
+            // The random pause can be zero. Otherwise a holder that asks again right after its release would always win.
             let round = cx.round_time();
             let longest = round * self.rounds_to_wait(cx, held_on);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
         let at = at.max(self.earliest_round(cx));
         if at == cx.now && held_on.is_empty() {
-            // all nodes that refused have reported the release, so start now and save a timer
+            // all nodes with another owner have reported the release, so start now and save a timer
             return self.start_round(cx);
         }
         self.try_again(at);
@@ -290,9 +291,9 @@ impl Acquisition {
     }
 
     /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.
-    pub(super) fn could_win_without(&self, cx: &Context, refusing: NodeSet) -> bool {
+    pub(super) fn could_win_without(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let missing = cx.nodes.late_at(cx.now).union(refusing);
+        let missing = cx.nodes.late_at(cx.now).union(held_on);
         group.suffices_with(cx.nodes.granting.difference(missing))
     }
 }
@@ -312,8 +313,8 @@ impl Acquisition {
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
     }
 
-    /// Whether the lock would give up before it can be granted. This is true only in the last fifth of its time, because the last
-    /// round may have been slow during an outage that is over.
+    /// Whether the deadline is too near for the rounds that the lock needs. The lock trusts this estimate only in the last fifth
+    /// of its time, because a past outage may have slowed the last round.
     pub(crate) fn is_out_of_time(&self, cx: &Context) -> bool {
         let waited = cx.now.duration_since(self.requested);
         let rounds = self.places.map_or(2, |_| FAIR_ROUNDS);
@@ -396,9 +397,10 @@ fn soon(cx: &mut Context) -> Instant {
             .jitter(cx.config.timing.retry.first.saturating_mul(2))
 }
 
-/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message. An
-/// owner that renews keeps about two thirds of its `lease`. So if three fifths or more are `left`, the waiter asks before `left`
-/// is over, to see whether the lease was renewed (see [`deleted_key`](super::deleted_key)).
+/// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message.
+///
+/// A holder that renews always has about two thirds of its `lease` left. If at least three fifths are `left`, the waiter asks
+/// within three quarters of that time, to see whether the holder has renewed (see [`deleted_key`](super::deleted_key)).
 fn look_around(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
         LOOK_AROUND.min(left * 3 / 4)

@@ -17,8 +17,8 @@ use crate::wire::reply::{CommandError, StoredLock};
 /// How long to wait for the other nodes after a quorum has answered. So a frozen node does not hold up the result.
 const LATE: Duration = Duration::from_millis(200);
 
-/// If the answers of the quorum differ, a distant node may decide. The client waits this long for it, counted from the question.
-/// That is less than the second for which a job waits.
+/// If the answers of the quorum differ, a distant node may decide. The client waits this long for it, counted from the command. A
+/// host that waits for a job gives an inspection one second, so this must be less.
 const DISTANT: Duration = Duration::from_millis(800);
 
 /// The inspections that some nodes have not answered yet.
@@ -75,7 +75,7 @@ impl Inspections {
                 nodes: unreachable.collect(),
             },
         });
-        cx.send(question(id, pending, keys));
+        cx.send(command(id, pending, keys));
         let timeout = cx.now + cx.config.timing.round_timeout;
         self.open.set_timer(id, timeout);
         self.settle(cx, id);
@@ -112,7 +112,8 @@ impl Inspections {
         }
     }
 
-    /// A node of a cluster has redirected a question. Returns false if its answer no longer matters, or after too many redirects.
+    /// A node of a cluster has redirected an inspection. Returns false if its answer no longer matters, or after too many
+    /// redirects.
     pub(super) fn redirect(
         &mut self,
         cx: &mut Context,
@@ -129,7 +130,7 @@ impl Inspections {
         inspection.pending = to.node.into();
         cx.send(Command {
             asking: to.asking,
-            ..question(id, to.node.into(), inspection.keys.clone())
+            ..command(id, to.node.into(), inspection.keys.clone())
         });
         true
     }
@@ -171,7 +172,7 @@ impl Inspections {
     }
 }
 
-fn question(id: Id, to: NodeSet, keys: Keys) -> Command {
+fn command(id: Id, to: NodeSet, keys: Keys) -> Command {
     Command {
         // this is rare, so the server may not know the script
         full_text: true,

@@ -166,8 +166,8 @@ impl KeyQueues {
         })
     }
 
-    /// A new lock asks right behind the release of its keys. No other client can get them in between, so this client would never
-    /// have to wait, and never learn of its rivals.
+    /// Assumes that these keys have rivals. Call this if a new lock follows our own release of them at once. No other client can
+    /// get the keys in between, so we would never notice a rival.
     pub(super) fn assume_rivals(&mut self, locks: &mut Table, keys: &Keys) {
         let queue = self.find_or_add(locks, &queue_name(keys));
         if let Some(queue) = self.get_mut(queue) {
@@ -220,7 +220,7 @@ impl KeyQueues {
         }
     }
 
-    /// Whether the client has lately waited for the first key of the lock at the front.
+    /// Whether the client still subscribes to the first key of the lock at the front. If so, it has waited for this key lately.
     fn has_waited(&self, locks: &Table, id: Id) -> Option<bool> {
         let keys = locks.get(self.get(id)?.front?).keys()?;
         Some(self.get(self.find(keys.first())?)?.is_subscribed)

@@ -633,8 +633,8 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // `mark_done` waits longer for a mark. This leaves out the delay of the disks, because an answer after the end of the
-            // mark must not count as success.
+            // A mark gets no extra time for disks, because an answer after its end must not count as success. `mark_done` extends
+            // the timeout where that is safe.
             Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
             Some(_) | None => self.cx.config.release_timeout(),
         };
@@ -660,7 +660,8 @@ impl Locks {
             self.cx.start_release(release);
         }
         if let Some(queue) = queue {
-            // The callers behind it are probably about to give up too. If each got a round, no round would win under overload.
+            // The cancelled lock had only just reached the front, so the next oldest callers will probably give up soon too.
+            // Serve the newest one first; otherwise no round would win under overload.
             if was_too_late && let Some(queue) = self.queues.get_mut(queue) {
                 queue.prefer_newest();
             }

@@ -9,7 +9,7 @@ use super::server_info::ClockSample;
 use crate::time::{Drift, Instant};
 
 /// The difference between the server's clock and ours is between these bounds, in µs. The server has read its clock after we sent
-/// the question, and before we got the answer.
+/// the command, and before we got the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ServerClock {
     low: i64,

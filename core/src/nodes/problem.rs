@@ -59,7 +59,7 @@ pub enum Problem {
     },
     /// Too many other commands for the node were waiting, to be sent or to be answered.
     Overloaded,
-    /// The node may have lost its keys, and does not vote for new ones yet.
+    /// The node does not vote for new locks yet, because it may have lost keys or its clock is wrong.
     Quarantined(Quarantine),
     /// The node is the same server as another node with this name, as their run ids show. A server must not vote twice, so only
     /// the other node votes.

@@ -35,7 +35,7 @@ impl fmt::Debug for RunId {
 /// A reading of a server's clock: it showed `server_us` at some time between `asked` and `heard`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClockSample {
-    /// When the question was sent.
+    /// When the command was sent.
     pub asked: Instant,
     /// When the answer arrived.
     pub heard: Instant,

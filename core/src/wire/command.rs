@@ -33,16 +33,16 @@ pub struct Command {
     pub instruction: Instruction,
     /// Send `ASKING` first, because the hash slot of the key is moving to the node.
     pub asking: bool,
-    /// Send the text of the script (`EVAL`) instead of its digest (`EVALSHA`), because the server has answered `NOSCRIPT`.
+    /// Send the text of the script (`EVAL`) instead of its digest (`EVALSHA`), because the server may not know the script.
     pub full_text: bool,
 }
 
-/// The name of a command. Return it unchanged with the answer.
+/// The id of a command. Return it unchanged with the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommandId {
     /// What has sent the command: a lock, a release, a key queue or an inspection.
     pub(crate) sender: Id,
-    /// The attempt of the lock to which the command belongs.
+    /// The number of the round or renewal that has sent the command. For `Arm`, 1 means that it carried the text of the script.
     pub(crate) attempt: u32,
     pub(crate) operation: Operation,
     /// The release that is part of a handover.

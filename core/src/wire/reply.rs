@@ -25,7 +25,7 @@ pub enum Answer {
     HandOver(Result<(ReleaseReply, AcquireReply), CommandError>),
     /// To [`Instruction::Inspect`](crate::commands::Instruction).
     Inspect(Result<StoredLock, CommandError>),
-    /// To [`Instruction::RaiseCounter`](crate::commands::Instruction): whether our token is the highest.
+    /// To [`Instruction::RaiseCounter`](crate::commands::Instruction): whether `ZADD` has raised the counter to our token.
     RaiseCounter(Result<bool, CommandError>),
     /// To [`Instruction::Release`](crate::commands::Instruction).
     Release(Result<ReleaseReply, CommandError>),
