@@ -450,6 +450,7 @@ impl CoreClient {
         if let Some(conn) = writer.and_then(|link| link.conn) {
             return Output::Write(conn);
         }
+        self.locks.closing.on_sleep();
         Output::Sleep(self.poll_timeout())
     }
 

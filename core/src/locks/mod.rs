@@ -82,7 +82,7 @@ pub struct Locks {
     queues: KeyQueues,
     latches: Latches,
     inspections: Inspections,
-    closing: Closing,
+    pub(crate) closing: Closing,
 }
 
 /// What the caller of [`Locks::poll`] has to do next.
@@ -100,18 +100,28 @@ pub enum NextStep {
 
 /// Whether the client is closing or closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Closing {
+pub(crate) enum Closing {
     Done,
     No,
+    /// The caller has not polled all releases yet. Until then, the deadline does not count, because it would drop them unsent.
+    Sending(Instant),
+    /// The client waits for answers until this deadline.
     Until(Instant),
 }
 
 impl Closing {
+    /// The caller has polled everything.
+    pub(crate) const fn on_sleep(&mut self) {
+        if let Self::Sending(deadline) = *self {
+            *self = Self::Until(deadline);
+        }
+    }
+
     /// Fails if the client takes no more requests.
     const fn check(self) -> Result<(), RequestError> {
         match self {
             Self::No => Ok(()),
-            Self::Done | Self::Until(_) => Err(RequestError::Closed),
+            Self::Done | Self::Sending(_) | Self::Until(_) => Err(RequestError::Closed),
         }
     }
 }
@@ -300,7 +310,8 @@ impl Locks {
     }
 
     /// Closes the client. Acquisitions fail with `Closed`, and held locks are released. [`Event::Closed`] follows when every node
-    /// has confirmed every release, or at `deadline`. Only the first call counts.
+    /// has confirmed every release, or at `deadline`. Even if that has passed, the caller can first poll the releases. Only the
+    /// first call counts.
     pub fn close(&mut self, now: Instant, deadline: Instant) {
         self.advance(now);
         if self.closing != Closing::No {
@@ -315,11 +326,8 @@ impl Locks {
             self.end(id, true, None);
         }
         // This must come last: otherwise a release that is complete at once would close the client before every lock has ended.
-        // And even if the deadline is now, the releases must still be sent.
-        self.closing = Closing::Until(deadline);
-        if self.cx.releases.len() == 0 {
-            self.try_close();
-        }
+        self.closing = Closing::Sending(deadline);
+        self.try_close();
     }
 
     /// Whether [`Event::Closed`] was queued. From then on, nothing is sent.
@@ -465,10 +473,11 @@ impl Locks {
             self.start_waiting_rounds();
             return NextStep::Send(command);
         }
-        match self.cx.events.pop_front() {
-            Some(event) => NextStep::Event(event),
-            None => NextStep::Sleep(self.poll_timeout()),
+        if let Some(event) = self.cx.events.pop_front() {
+            return NextStep::Event(event);
         }
+        self.closing.on_sleep();
+        NextStep::Sleep(self.poll_timeout())
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout): now if there is something else to poll, and `None` if nothing will
@@ -479,7 +488,9 @@ impl Locks {
             return Some(self.cx.now);
         }
         let close_by = match self.closing {
-            Closing::Until(deadline) => Some(deadline).filter(|at| *at != Instant::NEVER),
+            Closing::Sending(at) | Closing::Until(at) => {
+                Some(at).filter(|at| *at != Instant::NEVER)
+            }
             Closing::Done | Closing::No => None,
         };
         let timers = [
@@ -719,8 +730,10 @@ impl Locks {
 
     /// Closes the client when all releases are complete or the deadline has passed, and reports that.
     pub(crate) fn try_close(&mut self) {
-        let Closing::Until(deadline) = self.closing else {
-            return;
+        let deadline = match self.closing {
+            Closing::Done | Closing::No => return,
+            Closing::Sending(_) => Instant::NEVER,
+            Closing::Until(deadline) => deadline,
         };
         if self.cx.releases.len() > 0 && self.cx.now < deadline {
             return;

@@ -492,8 +492,34 @@ fn closing_without_patience_still_writes_the_releases() {
     wire.receive("*3\r\n:1\r\n:0\r\n:17\r\n");
     wire.client.close(wire.now, wire.now);
     assert!(wire.sent().contains(script::RELEASE.sha));
+    wire.events(); // polls until the client sleeps
     wire.to(wire.now);
     assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
+}
+
+/// A loop may pass replies and timeouts to the client before it writes.
+#[test]
+fn the_deadline_of_close_does_not_drop_releases_that_are_not_written_yet() {
+    for has_reply in [true, false] {
+        let mut wire = Wire::ready(config(1));
+        wire.acquire();
+        wire.sent();
+        wire.receive("*3\r\n:1\r\n:0\r\n:17\r\n");
+        let other = AcquireRequest::new("other", Ttl::from_millis(1_000));
+        wire.client.acquire(wire.now, other).unwrap();
+        wire.sent();
+        wire.client.close(wire.now, wire.now);
+        if has_reply {
+            let reply = HELD.as_bytes();
+            wire.client.handle_input(wire.now, wire.conn, reply);
+        } else {
+            wire.client.handle_timeout(wire.now);
+        }
+        assert!(wire.sent().contains("$3\r\nkey\r\n"), "{has_reply}");
+        wire.events(); // polls until the client sleeps
+        wire.to(wire.now);
+        assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
+    }
 }
 
 /// Before a login, Valkey without `HELLO` answers so to every unknown command.
