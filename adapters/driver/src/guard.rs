@@ -13,7 +13,8 @@ use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select};
 use quorlock_core::event::{Acquired, NodeVerdict, ReleaseReport, Verdict};
 use quorlock_core::{
-    FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
+    Config, FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError,
+    UnknownLock,
 };
 use tracing::field::display;
 
@@ -127,8 +128,10 @@ impl Guard {
         let Outcome::Released(released, at) =
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
-            // the client's task has ended and reports nothing any more
-            return Release::unknown(self.valid_until(), closed, client.names());
+            // the client's task has ended and reports nothing any more; a node may have renewed the lease just before that
+            let longest_lease = |config: &Config| config.drift.longest(config.max_ttl);
+            let until = client.runtime.now() + longest_lease(client.lock().core.config());
+            return Release::unknown(until, closed, client.names());
         };
         self.is_released = true;
         client.relay.wake_all();
