@@ -60,13 +60,14 @@ impl MultiGuard {
     /// Renews all leases at the same time; see [`Guard::extend`]. Returns the new end of validity.
     ///
     /// # Errors
-    /// The first part that was not renewed. The others may have been renewed.
+    /// A part that is lost, as soon as that is known; or else the first part that was not renewed. The others may have been renewed.
     pub async fn extend(&self, ttl: Duration) -> Result<Instant, Part<ExtendError>> {
         let extend = |guard| async move {
             let extended = Guard::extend(guard, ttl).await;
             extended.map_err(|error| Part::of(guard, error))
         };
-        let extended = join_all(self.parts.iter().map(extend)).await;
+        let extended = self.run(join_all(self.parts.iter().map(extend))).await;
+        let extended = extended.map_err(|lost| lost.with(ExtendError::Lost(lost.told)))?;
         let extended: Result<Vec<Instant>, _> = extended.into_iter().collect();
         extended.map(|_| self.valid_until())
     }

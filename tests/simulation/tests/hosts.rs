@@ -16,8 +16,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Holder, Job, JobRun, JobTurn, Limits, LostCause, Request,
-    RestartCheck, RunError, Verdict,
+    AcquireError, Client, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits, LostCause,
+    Request, RestartCheck, RunError, Runtime, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -726,6 +726,36 @@ fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
         drop((own, freed));
         world.run(waiter).is_ok() && world.time() < began + SECOND
     }));
+}
+
+/// The node of the first part is frozen, so its renewal stays open. The key of the second part is gone.
+#[test]
+fn the_renewal_of_a_lock_of_parts_reports_a_loss_at_once() {
+    let world = Hosts::new(2, 0);
+    let client = |node| world.empty_builder().nodes([node]).unwrap().build();
+    let [frozen, flushed] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| client(it).unwrap());
+    let both = MultiRequest::new([frozen.lock("a"), flushed.lock("b")]);
+    let guard = world.run(both.acquire()).unwrap();
+    world.freeze(0, INTERVAL);
+    world.delete(1, "b");
+    let began = world.time();
+    let failed = world.run(async move { guard.extend(SECOND * 10).await.unwrap_err() });
+    assert!(matches!(failed.told, ExtendError::Lost(_)), "{failed}");
+    assert_eq!(failed.keys.first(), "b");
+    assert!(world.time() < began + SECOND / 2);
+}
+
+/// The client's task ends, so no release is sent.
+#[test]
+fn a_release_without_a_task_names_a_time_at_which_the_keys_are_gone() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let guard = world.run(client.lock("a").acquire()).unwrap();
+    world.drop_task();
+    if let Verdict::Unverified { until } = world.run(guard.release()).verdict {
+        pass(&world, until - world.now());
+    }
+    assert_eq!(world.look(0, &"a".into()), None);
 }
 
 /// The frozen nodes delay the second part, and the end of the first client.
