@@ -146,7 +146,7 @@ pub(crate) fn check_ttl(config: &Config, ttl: Ttl) -> Result<(), TtlError> {
 pub enum Wait {
     /// Until it succeeds or is cancelled.
     Forever,
-    /// Only once: if the lock is not free, the acquisition fails.
+    /// Does not wait for another owner: if the lock is not free, the acquisition fails.
     Try,
     /// Until this time.
     Until(Instant),

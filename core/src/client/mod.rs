@@ -530,8 +530,8 @@ impl CoreClient {
     }
 
     /// Collects commands that can be sent as one: many `ZADD` as a single one, and many releases as a single call. That costs the
-    /// server half as much. They wait until there is nothing else to send, or until a later command must come after them.
-    /// Commands for the same key keep their order.
+    /// server half as much. They wait until there is nothing else to send, or until a later command must come after them. No
+    /// command overtakes a release of the same key. Only `TIME` and `SET` overtake a `ZADD`.
     fn send_or_coalesce(&mut self, command: Command) {
         let operation = command.operation();
         let goes_with = |others: &[Command]| {

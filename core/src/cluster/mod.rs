@@ -44,7 +44,7 @@ pub(crate) struct Cluster {
     /// How many times the client has wanted the map again since it was last connected to the primary of each slot. The pauses
     /// grow with this number.
     pub(crate) attempts: u32,
-    /// Since when the maps have named the same primaries, while at most half of the slots were on nodes that served the client.
+    /// Since when the client has been stuck: each map names the same primaries, and the client can use at most half of the slots.
     pub(crate) stuck_since: Option<Instant>,
     /// The seeds without slots that the client has gone back to for that reason.
     pub(crate) fallback_seeds: NodeSet,

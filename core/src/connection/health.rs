@@ -166,9 +166,9 @@ impl Link {
         }
     }
 
-    /// Call this before a command that may raise a token counter. It sends the [`PADDING`]: not for the first few
-    /// locks, where it would cost more than it saves, and again now and then, because the server may have lost it. A cluster has a
-    /// set for each slot, and there the plain list saves memory.
+    /// Call this before a command that may raise a token counter. It sends the [`PADDING`] before the 16th such command, because
+    /// it does not pay for fewer. It repeats that every 256 commands, because the server may have lost the padding. A cluster has
+    /// a set for each slot, and there the plain list saves memory.
     pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
         self.counted = self.counted.wrapping_add(1);
         let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;

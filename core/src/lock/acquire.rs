@@ -15,7 +15,7 @@
 //!
 //! ```text
 //! SET key owner NX PX lease       takes the lock
-//! ZADD counters GT CH token key   raises its counter to our token
+//! ZADD counters GT CH token name  raises the key's counter to our token
 //! ```
 //!
 //! A node has granted the lock when both commands have succeeded, in this order. Then its counter has our token before the lock
@@ -25,9 +25,9 @@
 //! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not raised,
 //! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
-//! The script does two more things, which are not needed here. It refuses commands that are executed late: here, the client ends
-//! such a command together with its old connection. And it reads the server's clock, by which leases end: here, the client reads
-//! the clock before it sends the commands.
+//! The script does two more things, which are not needed here. A script refuses to run after its deadline. `SET` needs no
+//! deadline, because the client uses it only where it can end its old connection with `CLIENT KILL`. And it reads the server's
+//! clock, by which leases end: here, the client reads the clock before it sends the commands.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -257,7 +257,7 @@ impl Acquisition {
             .last_round
             .as_ref()
             .filter(|_| history.immediate_retries > 0);
-        // an immediate retry continues the series of its first round, whose age sets the lead of the token
+        // an immediate retry keeps the start time of the first round; the time since then becomes the lead of the token
         let began = retried.map_or(cx.now, |round| round.rivalry.began);
         if !cx.capacity()(group) {
             // an immediate retry ranks by the arrival of its request, because its first round may have waited for capacity too
@@ -507,7 +507,7 @@ impl Acquisition {
             && let Some(history) = &mut self.history
         {
             history.former_holder.on_granted(cx.now, node);
-            history.slow.insert(node);
+            history.granted_lately.insert(node);
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
@@ -661,12 +661,12 @@ impl Acquisition {
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
-            SplitStep::KeepKeys if may_keep => {
-                round.keep_keys(cx.now, cx.config.timing.retry.first);
+            SplitStep::KeepGrants if may_keep => {
+                round.keep_grants(cx.now, cx.config.timing.retry.first);
                 let round = *round;
                 self.ask_if_freed(cx, round)
             }
-            SplitStep::KeepKeys | SplitStep::ReleaseKeys => {
+            SplitStep::KeepGrants | SplitStep::ReleaseGrants => {
                 round.expire();
                 let round = *round;
                 self.lose_round(cx, round)
@@ -701,7 +701,7 @@ impl Acquisition {
             self.release_round(cx, round, false);
             return self.fail(cx, round, self.failure(cx, round));
         }
-        // keeps the keys, and asks again well before the round ends
+        // keeps the grants, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
         if let State::Acquiring(round) = &mut self.state {
             round.rivalry.ask_again_at(at.min(half));
@@ -767,7 +767,7 @@ impl Acquisition {
         self.waits_since = cx.now;
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
-        history.slow = NodeSet::EMPTY;
+        history.granted_lately = NodeSet::EMPTY;
         history.note_round(cx, round);
         // If no node is contended, no message of a release will come. So pause: an immediate round would fail in the same way,
         // again and again.
@@ -799,8 +799,9 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // A round that has just begun has few answers. So report why the previous round failed. A first round blames its silent
-        // nodes only if it has run for two usual round times, and for as long as the request waited before it.
+        // A round that has just begun has few answers. So report why the previous round failed. A first round reports its silent
+        // nodes as failed only if it has lasted long enough: twice as long as the last decided round, and as long as the request
+        // waited before it.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -813,11 +814,11 @@ impl Acquisition {
         self.fail(cx, &judged, reason)
     }
 
-    /// If the round keeps its keys, asks again as soon as the rivals have released enough nodes.
+    /// If the round keeps its grants, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
         let without = round.held_on().union(cx.nodes.late_at(cx.now));
         let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
-        if round.rivalry.keeps_keys() && is_freed {
+        if round.rivalry.keeps_grants() && is_freed {
             self.ask_again(cx, round)
         } else {
             Next::Stay
@@ -832,11 +833,11 @@ impl Acquisition {
             return Next::Stay;
         };
         let (ends, rivalry) = if round.decision() == Decision::Won {
-            // The round has won, but the former holder must first notice its deleted key. Start afresh, to have a whole lease
-            // afterwards.
+            // The round has won, but the former holder must first notice that its key was deleted. The new round gets a new
+            // deadline, so the lock starts with a whole lease.
             (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
         } else {
-            // rounds that keep their keys have the deadline of the first one
+            // rounds that keep their grants have the deadline of the first one
             (round.ends, round.rivalry.next())
         };
         round.expire();

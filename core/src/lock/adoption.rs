@@ -51,8 +51,8 @@ impl Adoption {
     }
 }
 
-/// Whether a round stays open although it can't win. Its further answers show whether the lock was adopted before, or only too
-/// few nodes can be reached.
+/// Whether a round stays open although it can't win. The missing answers decide between two reasons: another client has adopted
+/// the lock, or too few nodes can be reached.
 pub(super) const fn needs_more_answers(round: &Round) -> bool {
     let may_refuse = round.contended.union(round.pending());
     round.granted.is_empty()

@@ -16,7 +16,7 @@ use crate::token::{FencingToken, longest_lead};
 pub(super) struct Counters {
     /// The next token must be above this.
     highest: Option<u64>,
-    /// For an adoption, the token of the former holder. `highest` never falls below it.
+    /// For an adoption, the token of the detached owner. `highest` never falls below it.
     floor: Option<u64>,
     /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
     ahead: Vec<(NodeId, u64)>,
@@ -107,8 +107,7 @@ impl Counters {
         let spare_nodes = group.voters.len().saturating_sub(group.needed);
         let needed = counters.clone().nth(spare_nodes.max(1))?;
         let limit = needed.saturating_add(longest_lead(cx.config.max_ttl));
-        // include `highest`: our own grants may have raised a counter, and `ahead` lacks counters that the clocks have come close
-        // to
+        // also use `highest`: it has our own granted tokens, and the counters that are no longer far ahead of the clocks
         let known = counters.chain(self.highest).filter(|it| *it <= limit);
         known.chain(self.floor).max()
     }

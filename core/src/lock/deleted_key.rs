@@ -3,9 +3,9 @@
 //! A waiter notices this when it finds the lock free, although no node has reported a release and the lease of the holder has not
 //! ended.
 //!
-//! The holder notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its keys, so that
-//! the renewal finds its keys. Only afterwards does the waiter get the lock. After a real release there is no delay: on each
-//! connection, the message of the release comes before the answer to a later acquire.
+//! The holder notices the loss at its next renewal, after a third of its lease. Until then, the waiter keeps its grants, so that
+//! the holder's renewal finds another owner on the nodes. Only afterwards does the waiter get the lock. After a real release
+//! there is no delay: on each connection, the message of the release comes before the answer to a later acquire.
 
 use alloc::vec::Vec;
 use core::time::Duration;

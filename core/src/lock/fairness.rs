@@ -20,8 +20,8 @@ use crate::owner::Owner;
 /// overtake those with one. And a client with a queue may never let them in, if its own tasks want the key without a break.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Fairness {
-    /// The first client to ask for a free lock gets it. Only waiters of the same client that want the same keys are served in
-    /// order.
+    /// The first client to ask for a free lock gets it. A client serves its own waiters for the same keys in order, unless it is
+    /// overloaded: if a caller cancels a waiter that has only just reached the front, the newest one goes next.
     #[default]
     Off,
     /// Waiters get the lock in the order of their requests, by the servers' time. Each node keeps a queue of up to 256 places for

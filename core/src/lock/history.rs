@@ -27,13 +27,14 @@ pub(crate) struct History {
     pub(super) unavailable: Refusals,
     /// For each node, the last grant that reached too few replicas.
     pub(super) unreplicated: Refusals,
+    /// Protects the holder before this lock, if its key was deleted by hand.
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last lost round. They are alive, so a split vote may wait for them even if they
     /// are late.
-    pub(super) slow: NodeSet,
+    pub(super) granted_lately: NodeSet,
 }
 
 impl History {
@@ -46,7 +47,7 @@ impl History {
         former_holder: FormerHolder::NONE,
         counters: Counters::new(None),
         immediate_retries: 0,
-        slow: NodeSet::EMPTY,
+        granted_lately: NodeSet::EMPTY,
     };
 
     /// Keeps a round that another one will follow, and why nodes could not vote in it.

@@ -384,7 +384,8 @@ impl Lease {
             let mark = NextOwner::mark(cx.now, until, replicated_on);
             release.mark_done(cx.now, group.voters, left_out, mark, self.validity.until);
         } else if let Some(mut places) = self.upkeep.places {
-            // unlike a mark, this release also takes the waiter out of its queues
+            // this release removes the waiter from the fair queues of the `may_hold` nodes, so `places` keeps only the other
+            // nodes; a mark would not remove it
             places.nodes = places.nodes.difference(self.may_hold);
             self.upkeep.places = Some(places);
         }

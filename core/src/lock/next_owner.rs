@@ -10,9 +10,8 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// If the client sends a mark with a delay, the node still keeps it for this long. A short mark lasts three quarters of the time
-/// that the caller has asked for. Waiting clients look for the mark only once a second, or twice in that time. If they miss it,
-/// they run the job again.
+/// A mark that is sent late still lasts this long, or three quarters of the requested time if that is less. Waiting hosts look
+/// for the mark only once a second, or twice in the requested time. If they miss it, they run the job again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// The owner to which a release gives the key, and how far the nodes have got with that.

@@ -58,7 +58,8 @@ pub(crate) struct PendingRelease {
     retrying: NodeSet,
     /// Nodes whose answer to an earlier release was lost, or was an unknown error. That release may have deleted the key.
     in_doubt: NodeSet,
-    /// Nodes that may still execute an acquire from an earlier connection, perhaps after the release.
+    /// Nodes that were sent the release before `window` ended. If such a node may also execute commands of an old connection, it
+    /// gets the release again.
     may_overtake: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
     reloaded: NodeSet,

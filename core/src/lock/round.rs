@@ -60,9 +60,9 @@ pub(crate) struct Rivalry {
     /// When the first round of this series began. A series goes on with each immediate retry, and with each round that keeps its
     /// keys.
     pub(crate) began: Instant,
-    /// The number of rounds that have kept their keys.
+    /// The number of rounds that have kept their grants.
     pub(crate) kept: u32,
-    /// Nodes on which a rival has the key. If another node reports an owner, that owner is older.
+    /// Nodes on which a rival has the key. On the other contended nodes, the key is too old to belong to a rival.
     pub(crate) rival_nodes: NodeSet,
     /// When nodes without an answer become late.
     pub(crate) patience_ends: Instant,
@@ -246,8 +246,9 @@ impl Round {
             .difference(self.freed)
     }
 
-    /// Nodes that have our key or may still get it. This includes a node that refused the second command, because the first one
-    /// may have set our key. The exception is a node that reported another owner after our `SET`.
+    /// Nodes that have our key or may still get it. A node that was asked twice counts even if it refused the second command,
+    /// because the first one may have set our key. It does not count if the first command was `SET` and the script then found
+    /// another owner.
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.scriptless.difference(self.token_too_low);
         let taken = self.asked_again.difference(has_other_owner);

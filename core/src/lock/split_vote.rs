@@ -1,8 +1,9 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
-//! wins the tie-break. It keeps its keys and asks the other nodes again. Every other client releases its keys and waits. So one
-//! client goes on, and no client has to wait for a slow or silent node.
+//! wins the tie-break. It *keeps its grants*: it leaves its key on the nodes that have granted the lock. Then it asks the other
+//! nodes again. Every other client releases its grants and waits. So one client goes on, and no client has to wait for a slow or
+//! silent node.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -17,7 +18,7 @@ use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Wait};
 use crate::time::{Instant, Ttl};
 
-/// The most rounds in a row that keep their keys. A rival that does not release its keys may really have the lock.
+/// The most rounds in a row that keep their grants. A rival that does not release its grants may really have the lock.
 pub(crate) const MAX_KEPT: u32 = 8;
 
 /// If the first answers took one unit of time, the client waits this many units for the other nodes.
@@ -33,16 +34,16 @@ const SHORTEST: Duration = Duration::from_millis(1);
 /// What a client does next in a split vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SplitStep {
-    /// Keep the keys, and ask the other nodes again.
-    KeepKeys,
+    /// Keep the grants, and ask the other nodes again.
+    KeepGrants,
     /// Wait for more answers, but not for late nodes.
     Wait,
-    /// Release the keys, because another client goes on.
-    ReleaseKeys,
+    /// Release the grants, because another client goes on.
+    ReleaseGrants,
 }
 
 impl Rivalry {
-    /// What the next round starts with, if it keeps the keys of this round.
+    /// What the next round starts with, if it keeps the grants of this round.
     pub(crate) const fn next(self) -> Self {
         Self {
             kept: self.kept + 1,
@@ -56,16 +57,16 @@ impl Rivalry {
         left + now.duration_since(self.began) + SAME_TIME >= lease
     }
 
-    /// Keeps the keys of the round, and asks the other nodes again at this time.
+    /// Keeps the grants of the round, and asks the other nodes again at this time.
     pub(crate) fn ask_again_at(&mut self, at: Instant) {
-        if !self.keeps_keys() {
+        if !self.keeps_grants() {
             self.ask_again_at = at;
             self.patience_ends = Instant::NEVER;
         }
     }
 
-    /// Whether the round keeps its keys until it asks again.
-    pub(crate) fn keeps_keys(&self) -> bool {
+    /// Whether the round keeps its grants until it asks again.
+    pub(crate) fn keeps_grants(&self) -> bool {
         self.ask_again_at != Instant::NEVER
     }
 
@@ -95,8 +96,8 @@ impl Round {
         }
     }
 
-    /// Keeps the keys. Asks the other nodes again when the rivals have had time to release their keys.
-    pub(super) fn keep_keys(&mut self, now: Instant, longest: Duration) {
+    /// Keeps the grants. Asks the other nodes again when the rivals have had time to release their grants.
+    pub(super) fn keep_grants(&mut self, now: Instant, longest: Duration) {
         let pause = self.rivalry.pause(self.took(now, longest), longest);
         self.rivalry.ask_again_at(now + pause);
     }
@@ -137,12 +138,12 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
         return Some(SplitStep::Wait);
     }
     if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
-        return Some(SplitStep::ReleaseKeys);
+        return Some(SplitStep::ReleaseGrants);
     }
     Some(match first {
-        Some(_) if wins_tie_break => SplitStep::KeepKeys,
+        Some(_) if wins_tie_break => SplitStep::KeepGrants,
         Some(first) if expected.contains(first) => SplitStep::Wait,
-        Some(_) | None => SplitStep::ReleaseKeys,
+        Some(_) | None => SplitStep::ReleaseGrants,
     })
 }
 
@@ -156,7 +157,7 @@ pub(super) fn late_nodes(
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, the vote of a slow node may be our only chance. But that node may hang by now.
     let is_patient = is_early && round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
-    // Keep our keys where the key of the former holder was deleted. If we released them, other waiters would think that the
+    // Keep our grants where the key of the former holder was deleted. If we released them, other waiters would think that the
     // former holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
     if protects_holder
@@ -165,7 +166,7 @@ pub(super) fn late_nodes(
     {
         NodeSet::EMPTY
     } else if is_patient || request.adopts.is_some() {
-        cx.nodes.late_at(cx.now).difference(history.slow)
+        cx.nodes.late_at(cx.now).difference(history.granted_lately)
     } else {
         cx.nodes.late_at(cx.now)
     }
@@ -245,7 +246,7 @@ mod tests {
 
     #[test]
     fn steps_from_a_table() {
-        use SplitStep::{KeepKeys, ReleaseKeys, Wait};
+        use SplitStep::{KeepGrants, ReleaseGrants, Wait};
         let table = [
             // it has won, whatever the other nodes answer
             ("ggr", None),
@@ -257,23 +258,23 @@ mod tests {
             ("gr.", Some(Wait)),
             ("rg.", Some(Wait)),
             // it is silent: the winner of the tie-break goes on
-            ("grl", Some(KeepKeys)),
-            ("rgl", Some(ReleaseKeys)),
-            ("lgr", Some(KeepKeys)),
-            ("lrg", Some(ReleaseKeys)),
-            ("grf", Some(KeepKeys)),
-            ("rgf", Some(ReleaseKeys)),
+            ("grl", Some(KeepGrants)),
+            ("rgl", Some(ReleaseGrants)),
+            ("lgr", Some(KeepGrants)),
+            ("lrg", Some(ReleaseGrants)),
+            ("grf", Some(KeepGrants)),
+            ("rgf", Some(ReleaseGrants)),
             // three clients have one vote each
-            ("grr", Some(KeepKeys)),
-            ("rgr", Some(ReleaseKeys)),
-            ("rr.", Some(ReleaseKeys)),
+            ("grr", Some(KeepGrants)),
+            ("rgr", Some(ReleaseGrants)),
+            ("rr.", Some(ReleaseGrants)),
             (".rr", Some(Wait)),
-            ("lrr", Some(ReleaseKeys)),
+            ("lrr", Some(ReleaseGrants)),
             // a crashed client has left its key on a node
-            ("hgr", Some(KeepKeys)),
-            ("hrg", Some(ReleaseKeys)),
-            ("ghr", Some(KeepKeys)),
-            ("ghl", Some(ReleaseKeys)),
+            ("hgr", Some(KeepGrants)),
+            ("hrg", Some(ReleaseGrants)),
+            ("ghr", Some(KeepGrants)),
+            ("ghl", Some(ReleaseGrants)),
             // too few nodes have answered
             ("r..", Some(Wait)),
             ("rll", None),
@@ -282,32 +283,32 @@ mod tests {
             ("rglff", None),
             // only the token was too low, so the next round proposes a higher one
             ("go.", Some(Wait)),
-            ("gol", Some(ReleaseKeys)),
+            ("gol", Some(ReleaseGrants)),
             ("goo", None),
             ("oh.", None),
             // a rival has the only node that would accept our token
-            ("ogr", Some(KeepKeys)),
-            ("org", Some(ReleaseKeys)),
+            ("ogr", Some(KeepGrants)),
+            ("org", Some(ReleaseGrants)),
             // five nodes
             ("grgr.", Some(Wait)),
-            ("grgrl", Some(KeepKeys)),
-            ("rgrgl", Some(ReleaseKeys)),
-            ("grrgr", Some(KeepKeys)),
-            ("rgrll", Some(ReleaseKeys)),
-            ("grrll", Some(KeepKeys)),
-            ("lgrrl", Some(KeepKeys)),
+            ("grgrl", Some(KeepGrants)),
+            ("rgrgl", Some(ReleaseGrants)),
+            ("grrgr", Some(KeepGrants)),
+            ("rgrll", Some(ReleaseGrants)),
+            ("grrll", Some(KeepGrants)),
+            ("lgrrl", Some(KeepGrants)),
             ("gr...", Some(Wait)),
             ("grlll", None),
             // seven, three of them frozen
-            ("grgrlll", Some(KeepKeys)),
-            ("rgrglll", Some(ReleaseKeys)),
+            ("grgrlll", Some(KeepGrants)),
+            ("rgrglll", Some(ReleaseGrants)),
         ];
         for (votes, expected) in table {
             assert_eq!(step(votes), expected, "{votes}");
         }
     }
 
-    /// Three clients share the answering nodes in any way: one of them has a quorum, or exactly one keeps its keys.
+    /// Three clients share the answering nodes in any way: one of them has a quorum, or exactly one keeps its grants.
     #[test]
     fn one_client_goes_on() {
         for (nodes, silent) in [(3, 0), (3, 1), (5, 0), (5, 1), (5, 2), (7, 0), (7, 3)] {
@@ -321,7 +322,7 @@ mod tests {
                 };
                 let steps = [0, 1, 2].map(|client| step(&view(client)));
                 let count = |wanted| steps.iter().filter(|step| **step == wanted).count();
-                let (won, keep) = (count(None), count(Some(SplitStep::KeepKeys)));
+                let (won, keep) = (count(None), count(Some(SplitStep::KeepGrants)));
                 assert!(
                     keep <= 1 && won + keep >= 1,
                     "{split} of {nodes}: {steps:?}"

@@ -34,8 +34,8 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 /// when the node that broke the tie reports a release.
 const DURING_SPLIT_VOTE: u32 = 100;
 
-/// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Then they
-/// would pause for long after each release, and the last holder would always win.
+/// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Without this
+/// limit, the waiters would then take the long pause after each release, and the last holder would always win.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
@@ -197,7 +197,8 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            // The random pause can be zero. Otherwise a holder that asks again right after its release would always win.
+            // Subtract one round, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
+            // after its release would always win.
             let round = cx.round_time();
             let longest = round * self.rounds_to_wait(cx, held_on);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
@@ -220,7 +221,7 @@ impl Acquisition {
         let Some(round) = history.last_round else {
             return Instant::ORIGIN;
         };
-        let got_votes = !round.granted.union(history.slow).is_empty();
+        let got_votes = !round.granted.union(history.granted_lately).is_empty();
         let may_wake_others = self.request.keys.are_several() && got_votes;
         if may_wake_others && self.attempt > ROUNDS_WITHOUT_PAUSE && !self.has_met_rival() {
             round.started
@@ -235,7 +236,7 @@ impl Acquisition {
 
     /// The longest pause after a message, in rounds. Other owners still seem to have the key on the nodes `held_on`.
     ///
-    /// The winner of a tie-break keeps its keys, and needs the nodes that the other rivals release. If many waiters asked for
+    /// The winner of a tie-break keeps its grants, and needs the nodes that the other rivals release. If many waiters asked for
     /// these nodes at once, they would split the votes again, and each release would wake them again.
     fn rounds_to_wait(&mut self, cx: &mut Context, held_on: NodeSet) -> u32 {
         let will_report = held_on.intersection(self.subscribed_on);

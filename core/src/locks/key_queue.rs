@@ -1,5 +1,5 @@
 //! The locks of one client that want the same key. The lock at the front asks the nodes for the key, or holds it. The others wait
-//! behind it, in the order of their requests.
+//! behind it, in the order of their requests. Under overload, the newest one may go first.
 //!
 //! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its
 //! queue when a second lock wants it, when a lock subscribes to its releases, or when another key has the same checksum.
@@ -31,7 +31,8 @@ pub(super) struct KeyQueue {
     waiting: BTreeMap<u64, Id>,
     /// How many times in a row the lock was handed over inside this client.
     pub(super) handovers: u32,
-    /// Whether other clients may want the key: this client has waited for it, or leaves them no gap to get it.
+    /// Whether this client assumes that others want the key. It does if it had to wait for the key, or if it asks again right
+    /// after its own release.
     pub(super) has_rivals: bool,
     /// When this client has had the key for long enough. It is set only if the client has rivals.
     pub(super) turn_ends: Option<Instant>,

@@ -644,8 +644,8 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // A mark gets no extra time for disks, because an answer after its end must not count as success. `mark_done` extends
-            // the timeout where that is safe.
+            // The release of a finished job does not wait for `disk_delay`, because an answer that arrives after the mark has
+            // expired must not count as success. `mark_done` extends the timeout where that is safe.
             Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
             Some(_) | None => self.cx.config.release_timeout(),
         };

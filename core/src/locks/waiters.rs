@@ -95,7 +95,7 @@ impl Locks {
         if !is_fair && (is_last || queue.turn_ends.is_some_and(|at| at <= now)) {
             let until = self.cx.head_start();
             // No other client can win if the next lock asks right behind the release. So the turn goes on if that lock has no
-            // time for a head start. After the last handover, it must pause all the same.
+            // time for a head start. After `max_handovers` handovers, the next lock pauses even if it has no time for that.
             let waiter = next.and_then(|next| self.table.get(next).acquisition);
             if is_last || waiter.is_none_or(|it| it.can_yield(now, until)) {
                 queue.end_turn(until);

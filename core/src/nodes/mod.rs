@@ -79,7 +79,8 @@ pub(crate) struct Nodes {
     pub(crate) can_push: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) awaited: NodeSet,
-    /// Nodes that were silent when the others had long answered. Split votes do not wait for them until they answer again.
+    /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
+    /// set when it answers an open round or sends a message.
     pub(crate) late: NodeSet,
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
@@ -117,7 +118,8 @@ struct NodeEntry {
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
     is_skewed: bool,
-    /// A quarantine that arming does not end. Either the node's clock is wrong, or another server was at its address before.
+    /// A quarantine that goes on even if the node passes the restart check. Either the node's clock is wrong, or another server
+    /// was at its address before.
     forced_quarantine: Option<QuarantineTerm>,
     /// The clock as it was when it seemed wrong, if that is the only reason to keep the node out. A later correction does not
     /// bring back the keys that have expired.
