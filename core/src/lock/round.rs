@@ -57,8 +57,7 @@ pub(crate) struct Round {
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Rivalry {
-    /// When the first round of this series began. A series goes on with each immediate retry, and with each round that keeps its
-    /// keys.
+    /// When the first round since the last pause began. Immediate retries, and rounds that keep their grants, inherit this time.
     pub(crate) began: Instant,
     /// The number of rounds that have kept their grants.
     pub(crate) kept: u32,

@@ -140,8 +140,8 @@ impl KeyQueues {
             .filter(|it| it.has_lost_round() || !lock.has_lost_round());
         let (mut known, mut problems) =
             holder.unwrap_or_else(|| asker.unwrap_or(lock).why_blocked(cx));
-        let is_of_ticket = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
-        if is_of_ticket && lock.request.adopts.is_none() {
+        let is_of_adoption = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);
+        if is_of_adoption && lock.request.adopts.is_none() {
             // These problems belong to an adoption ahead of this lock, and the key may be free. Report only an outage.
             problems.retain(|it| it.1 != Problem::NothingToAdopt);
             let group = cx.group(&lock.request.keys, cx.nodes.granting);
