@@ -169,10 +169,11 @@ pub enum LeaseLostCause {
     /// The validity has ended, or will end within [`Timing::lost_notice`](crate::Timing::lost_notice).
     Expired,
     /// A renewal found that the nodes that still have the key are too few for a quorum. The key was deleted, or nodes have lost
-    /// their data. The client reports this at once, because another client may get the lock before the end of validity.
+    /// their data; another owner may have it on a few of them. The client reports this at once, because another client may get
+    /// the lock before the end of validity.
     KeyMissing,
-    /// A renewal found keys of other owners on a quorum of nodes. The client reports this at once, because another owner may hold
-    /// the lock now.
+    /// A renewal found other owners on some nodes, and the remaining nodes are too few for a quorum. The client reports this at
+    /// once, because another owner may hold the lock now.
     Overtaken,
 }
 

@@ -664,11 +664,10 @@ impl Lease {
         if renewal.group.suffices_without(self.upkeep.missing) {
             return;
         }
-        let is_overtaken = renewal.held_by_other.len() >= renewal.group.needed;
-        let cause = if is_overtaken {
-            LeaseLostCause::Overtaken
-        } else {
+        let cause = if renewal.group.suffices_without(renewal.held_by_other) {
             LeaseLostCause::KeyMissing
+        } else {
+            LeaseLostCause::Overtaken
         };
         self.lose(cx, cause);
     }

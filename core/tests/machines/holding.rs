@@ -196,7 +196,7 @@ type Case = (&'static [Says], Option<(usize, LeaseLostCause)>);
 #[test]
 fn a_lock_ends_as_soon_as_no_quorum_can_have_its_key() {
     use Says::{Extended, Failed, Missing, Other, Silent};
-    let table: [Case; 13] = [
+    let table: [Case; 15] = [
         (&[Missing], Some((1, LeaseLostCause::KeyMissing))),
         (&[Other], Some((1, LeaseLostCause::Overtaken))),
         (
@@ -213,6 +213,12 @@ fn a_lock_ends_as_soon_as_no_quorum_can_have_its_key() {
         ),
         (
             &[Other, Other, Silent],
+            Some((2, LeaseLostCause::Overtaken)),
+        ),
+        // with an even number of nodes, the lock ends before a quorum has answered
+        (&[Other, Other], Some((1, LeaseLostCause::Overtaken))),
+        (
+            &[Other, Other, Other, Other],
             Some((2, LeaseLostCause::Overtaken)),
         ),
         // the vote is lost with the second reply, and the third one still counts
