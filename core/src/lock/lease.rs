@@ -76,7 +76,7 @@ struct Upkeep {
     renewing: NodeSet,
     /// Another renewal was requested while one was open.
     renew_again: bool,
-    /// Nodes that were sent the text of the script for a repair, after `NOSCRIPT`.
+    /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
     reloaded: NodeSet,
     /// How many renewals have failed in a row.
     failures: u32,
@@ -578,9 +578,8 @@ impl Lease {
         let is_confirmed =
             |it: &mut Renewal| it.outcome == Decision::Won && it.renewed == it.group.voters;
         if self.upkeep.renewal.take_if(is_confirmed).is_some() {
-            // nodes answer in order, so they have answered the acquire and all repairs
+            // nodes answer in order, so they have answered the acquire
             self.upkeep.asked_again = NodeSet::EMPTY;
-            self.upkeep.reloaded = NodeSet::EMPTY;
         }
         if self.is_held && self.upkeep.renew_again && self.open_renewal().is_none() {
             self.renew(cx);
@@ -679,9 +678,10 @@ impl Lease {
         let nodes = nodes.intersection(cx.nodes.responsive);
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
-        self.upkeep.reloaded = self.upkeep.reloaded.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
-        self.ask_to_repair(cx, nodes, false);
+        // A node gets one repair at a time. Otherwise a refusal of the first one would keep the release from the node, although the
+        // second one may set our key.
+        self.ask_to_repair(cx, nodes.difference(self.upkeep.reloaded), false);
     }
 
     fn ask_to_repair(&mut self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
@@ -715,6 +715,7 @@ impl Lease {
             self.ask_to_repair(cx, node.into(), true);
             return;
         }
+        self.upkeep.reloaded.remove(node);
         match answer {
             Ok(AcquireReply::Granted) => {
                 self.upkeep.repaired.insert(node);

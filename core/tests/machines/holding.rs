@@ -705,6 +705,30 @@ fn a_repair_falls_back_to_the_text() {
     world.no_command();
 }
 
+/// With two open repairs, a refusal of the first one would keep the release from the node, and the second one could set our key.
+#[test]
+fn a_node_gets_no_second_repair_before_it_has_answered_the_first() {
+    let (mut world, lock, repair) = healing();
+    let renew = |world: &mut World| {
+        world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+        world.command(Operation::Extend)
+    };
+    let miss_key = |world: &mut World, extend: &Command| {
+        world.answer(2, extend, Said::Missing);
+        world.answer(0, extend, Said::Done);
+        world.answer(1, extend, Said::Done);
+    };
+    let extend = renew(&mut world);
+    world.answer(2, &repair, failed("NOSCRIPT No matching script."));
+    let repair = world.command(Operation::Repair);
+    miss_key(&mut world, &extend);
+    world.no_command();
+    world.answer(2, &repair, held(500));
+    let extend = renew(&mut world);
+    miss_key(&mut world, &extend);
+    assert_eq!(world.command(Operation::Repair).to, nodes(&[2]));
+}
+
 /// A held lock that is being repaired on node 2 of three.
 fn healing() -> (World, LockId, Command) {
     let mut world = World::new(3);
