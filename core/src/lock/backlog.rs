@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::mem;
 
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Group;
@@ -89,6 +90,14 @@ impl Renewals {
     /// The number of renewals that a node has not answered yet.
     pub(crate) fn open_on(&self, node: NodeId) -> usize {
         self.unanswered.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Takes the most urgent lock that waits for this node, if there is capacity for it in a client with this many locks.
+    pub(crate) fn next(&mut self, node: NodeId, locks: usize) -> Option<usize> {
+        let mut waiting = mem::take(&mut self.waiting);
+        let next = waiting.next(|it| it.voters.contains(node) && self.have_capacity(it, locks));
+        self.waiting = waiting;
+        next
     }
 
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.

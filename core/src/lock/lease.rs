@@ -455,19 +455,17 @@ impl Lease {
         }
     }
 
-    /// Renews the lease and returns true, if the nodes have capacity for another renewal. Otherwise the lease waits, and each answer
-    /// lets the most urgent lease go on. `locks` is the number of locks in the client.
-    pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) -> bool {
+    /// Renews the lease if the nodes have capacity for another renewal. Otherwise the lease waits, and each answer lets the most
+    /// urgent lease go on. `locks` is the number of locks in the client.
+    pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) {
         let group = cx.group(&self.keys, cx.nodes.connected);
-        let has_capacity = cx.renewals.have_capacity(group, locks);
-        if has_capacity {
+        if cx.renewals.have_capacity(group, locks) {
             self.renew_or_retry(cx);
         } else {
             self.renew_at = Instant::NEVER;
             let waiting = &mut cx.renewals.waiting;
             waiting.wait(self.id.index(), group, self.validity.lost_at);
         }
-        has_capacity
     }
 
     /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of

@@ -39,7 +39,6 @@ use crate::lock::release::PendingRelease;
 use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
-use crate::quorum::Group;
 use crate::request::{
     AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock, check_keys,
     check_ttl,
@@ -706,13 +705,10 @@ impl Locks {
     /// A node has answered a renewal, or its connection has ended. Now other renewals can be sent.
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
-        let has_node = |group: Group| group.voters.contains(node);
-        while let Some(index) = self.cx.renewals.waiting.next(has_node) {
-            let locks = self.table.entries.len();
-            if let Some(id) = self.table.entries.id_at(index)
-                && self.holding(id, |lease, cx| lease.renew_or_queue(cx, locks)) == Some(false)
-            {
-                return;
+        let locks = self.table.entries.len();
+        while let Some(index) = self.cx.renewals.next(node, locks) {
+            if let Some(id) = self.table.entries.id_at(index) {
+                self.holding(id, |lease, cx| lease.renew_or_queue(cx, locks));
             }
         }
     }

@@ -78,6 +78,37 @@ fn a_redirect_is_followed_within_the_round_and_learned() {
     assert_eq!(world.sent("b"), "");
 }
 
+/// A node gets about 1,000 renewals before it answers. The other leases wait for it, and the new node of their slot has no room
+/// for all of them either.
+#[test]
+fn renewals_that_wait_for_a_node_follow_their_slot() {
+    const LOCKS: usize = 3_500;
+    let mut world = World::halves();
+    for number in 0..LOCKS {
+        let request = AcquireRequest::new(format!("{{foo}}{number}"), Ttl::from_millis(10_000));
+        world.client.acquire(world.now, request).unwrap();
+        world.sent("b");
+        world.receive("b", DONE);
+    }
+    world.events();
+    world.to(5_000);
+    world.sent("b");
+    world.receive("b", &World::moved("a"));
+    world.break_off("b");
+    for millis in (5_000..6_000).step_by(50) {
+        world.to(millis);
+        for command in commands(world.sent("a").as_bytes()) {
+            match &*command[0] {
+                "CLUSTER" => world.receive("a", &World::slots(&[(0, 16_383, "a")])),
+                "EVALSHA" => world.receive("a", DONE),
+                _ => world.receive("a", "*2\r\n$1\r\n0\r\n$1\r\n0\r\n"),
+            }
+        }
+    }
+    let is_renewal = |event: &Event| matches!(event, Event::Extended(_));
+    assert_eq!(world.events().into_iter().filter(is_renewal).count(), LOCKS);
+}
+
 #[test]
 fn a_node_that_was_not_known_is_connected_and_then_asked() {
     let mut world = World::halves();
