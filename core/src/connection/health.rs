@@ -188,7 +188,9 @@ impl Link {
             self.last_accepted = Some(now);
         }
         let is_recent = |at| now < at + PASSWORD_CHANGE;
-        self.credentials_change && self.last_accepted.is_some_and(is_recent)
+        // the next handshake uses the new credentials, which the server has not seen yet
+        let has_untried = self.next_login.take().is_some();
+        has_untried || self.credentials_change && self.last_accepted.is_some_and(is_recent)
     }
 
     /// The connection failed. Returns when to try the next one. If the server refuses us permanently, that is after a long pause.

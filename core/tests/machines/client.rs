@@ -781,6 +781,31 @@ fn new_credentials_end_the_refusal_of_the_old_ones() {
 }
 
 #[test]
+fn the_refusal_of_old_credentials_fails_no_waiter_if_new_ones_are_untried() {
+    let mut wire = Wire::new(with_password(None));
+    wire.acquire();
+    wire.connect();
+    assert!(wire.sent().contains("secret"));
+    let new = Credentials {
+        username: None,
+        password: "fresh".into(),
+    };
+    wire.client.set_credentials(wire.now, node(0), new);
+    for (password, fails) in [("secret", false), ("fresh", true)] {
+        if fails {
+            assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+            wire.to(wire.now + millis(200));
+            wire.connect();
+            assert!(wire.sent().contains(password));
+        }
+        wire.receive("-WRONGPASS invalid username-password pair\r\n");
+        wire.to(wire.now);
+        let failed = |event: &_| matches!(event, Event::AcquireFailed(_));
+        assert_eq!(wire.events().iter().any(failed), fails, "{password}");
+    }
+}
+
+#[test]
 fn a_wrong_password_is_temporary_only_while_it_may_be_changing() {
     for (was_set, pause, is_permanent) in [(true, 1, false), (true, 31, true), (false, 1, true)] {
         let mut wire = Wire::ready(config(1));
