@@ -320,7 +320,7 @@ impl CoreClient {
     }
 
     /// Handles everything that is due at `now`. Afterwards [`poll_timeout`](Self::poll_timeout) is later than `now`, or there is
-    /// something to poll.
+    /// something to poll. The deadline of [`close`](Self::close) counts only after [`poll`](Self::poll) has returned `Sleep`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.locks.advance(now);
         while let Some(index) = self.link_timers.pop_due(now) {
