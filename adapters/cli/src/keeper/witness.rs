@@ -68,6 +68,8 @@ impl Witness {
 
     /// Asks whether the job has received this signal since the last question.
     pub(super) fn ask(&mut self, signal: Signal) {
+        // Ctrl-Z has stopped the witness too, and the user may have continued only the command
+        let _ = kill_process(self.pid, Signal::CONT);
         self.unanswered.push(Some(signal));
         // if the witness has died, the keeper learns it from `wait`
         let _ = u8::try_from(signal.as_raw()).map(|number| (&self.questions).write(&[number]));
