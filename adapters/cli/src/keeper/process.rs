@@ -251,12 +251,12 @@ impl Supervision {
         }
     }
 
-    /// Whether both the command and `quorlock` are stopped. Without a terminal, or in a job that no shell could continue, `quorlock`
-    /// does not stop with the command.
+    /// Whether `quorlock` is stopped, so that it can't renew the lock. Without a terminal, or in a job that no shell could
+    /// continue, `quorlock` does not stop with the command.
     fn is_suspended(&self) -> bool {
         let in_terminal = self.tree.terminal_job.is_some();
-        matches!(self.tree.state, CommandState::Stopped)
-            && self.quorlock.and_then(is_stopped).unwrap_or(in_terminal)
+        let guess = in_terminal && matches!(self.tree.state, CommandState::Stopped);
+        self.quorlock.and_then(is_stopped).unwrap_or(guess)
     }
 
     fn command_ended(&mut self, status: WaitStatus) {

@@ -379,6 +379,44 @@ fn a_job_that_is_suspended_for_too_long_is_ended_before_the_lease() {
     });
 }
 
+/// The command has ended, so only its background process can be stopped.
+#[test]
+fn a_suspension_is_reported_after_the_end_of_the_command_too() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    shell.run(&fleet[0], &["--ttl", "2s"], "sleep 40 & touch ready");
+    let shows = |text| move |screen: &String| screen.contains(text);
+    wait_until("the end of the command", || {
+        Some(shell.screen()).filter(shows("still running"))
+    });
+    shell.press("\x1a");
+    let screen = wait_until("the loss", || {
+        Some(shell.screen()).filter(shows("the command was dead"))
+    });
+    assert!(screen.contains("suspended for too long"), "{screen}");
+}
+
+/// Ctrl-Z has also stopped the witness, and nothing but the keeper continues it.
+#[test]
+fn a_signal_is_passed_on_after_only_the_command_was_continued() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let quorlock = shell.run(&fleet[0], &["--ttl", "20s"], WAITS);
+    let command = shell.marks().pid("pid");
+    shell.press("\x1a");
+    for pid in [quorlock, command] {
+        wait_until("the job to stop", || (state(pid) == 'T').then_some(()));
+    }
+    // the keeper may still be about to stop `quorlock` itself
+    thread::sleep(Duration::from_millis(100));
+    kill_process(command, Signal::CONT).unwrap();
+    wait_until("quorlock to go on", || {
+        (state(quorlock) != 'T').then_some(())
+    });
+    kill_process(quorlock, Signal::TERM).unwrap();
+    wait_for_death(command);
+}
+
 /// As in `ssh -t host quorlock run ..`.
 #[test]
 fn a_job_that_no_shell_could_continue_is_not_suspended() {
