@@ -333,7 +333,7 @@ pub(crate) fn left_running(left: LeftRunning) -> Line {
 /// A process of the command can't be killed, because it belongs to another user.
 pub(crate) fn unkillable(pid: i32) -> Line {
     let text = format!(
-        "process {pid} belongs to another user and can't be killed: it goes on without the lock"
+        "process {pid} belongs to another user and can't be killed: end it yourself, or it may outlive the lock"
     );
     Line::new(text, Fields::of("event", "unkillable").with("pid", pid)).urgent_if(true)
 }
