@@ -14,7 +14,7 @@ use rustix::process::{
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::tree::{
-    CommandState, ProcessTree, descendants, error_number, is_stopped, own_group_and_session,
+    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped, own_group_and_session,
 };
 use super::witness::Witness;
 use crate::args::Background;
@@ -179,6 +179,10 @@ impl Supervision {
                 let witness = self.witness.as_ref().map(Witness::pid);
                 self.tree.pass_on(signal, witness);
             }
+        }
+        if self.ending.is_some() && !ADOPTS {
+            // the keeper can't wait for the steps that are left, and they must not outlive the lock
+            self.tree.kill();
         }
         let status = match self.tree.state {
             CommandState::Ended(status) => status.as_raw(),

@@ -23,7 +23,7 @@ use super::link::{Assignment, helper, receive_stdin, send_stdin};
 pub(super) const STARTER: &str = "__starter";
 
 /// Whether the kernel gives orphans of the command to the keeper, which then finds all processes of the command.
-const ADOPTS: bool = cfg!(target_os = "linux");
+pub(super) const ADOPTS: bool = cfg!(target_os = "linux");
 
 /// A [`walk`] lists the children of this process at most this many times. A command may leave new orphans without end.
 const MOST_LOOKS: usize = 4;
@@ -155,11 +155,11 @@ impl ProcessTree {
     /// pipeline.
     fn signal_group(&self, signal: Signal, witness: Option<Pid>) {
         match self.terminal_job {
-            None if !(ADOPTS && self.command_has_ended()) => {
+            None if !(finds_all() && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
             None => signal_with_groups(&descendants(), self.shared, signal),
-            Some(_) if !ADOPTS => self.signal_command(signal),
+            Some(_) if !finds_all() => self.signal_command(signal),
             job => {
                 for pid in descendants_through(|child| Some(child) != witness) {
                     if getpgid(Some(pid)).ok() == job {
@@ -172,7 +172,7 @@ impl ProcessTree {
 
     /// Signals all processes, including those in other groups and sessions. On Linux, it leaves out the `spared` ones.
     pub(super) fn signal_all(&self, signal: Signal, spared: &[Pid]) {
-        if !ADOPTS {
+        if !finds_all() {
             return self.signal_group(signal, None);
         }
         for pid in descendants().into_iter().filter(|it| !spared.contains(it)) {
@@ -183,7 +183,7 @@ impl ProcessTree {
     /// Kills all current processes. The caller must repeat this until no process is left, because one may have just started
     /// another. Returns a process that belongs to another user and can't be killed.
     pub(super) fn kill(&self) -> Option<Pid> {
-        if !ADOPTS {
+        if !finds_all() {
             self.signal_group(Signal::KILL, None);
             return None;
         }
@@ -334,6 +334,12 @@ fn descendants_by_parent(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     }
     let children = |pid| by_parent.get(&pid).cloned().unwrap_or_default();
     walk(is_wanted, children)
+}
+
+/// Whether the keeper can find all processes of the command. It can't if /proc has gone since the start. Then it signals only the
+/// command and its group, as on other systems than Linux.
+fn finds_all() -> bool {
+    ADOPTS && check_proc().is_ok()
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.

@@ -264,6 +264,29 @@ fn no_command_starts_if_proc_is_from_another_namespace() {
     assert!(outcome.stderr.contains("mount /proc"), "{}", outcome.stderr);
 }
 
+/// Without /proc, the keeper can't find the processes of the command. But it knows their group.
+#[test]
+fn a_command_that_hides_proc_is_still_ended() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script =
+        "mount -t tmpfs none /proc; (trap '' TERM; touch ready; sleep 5; touch outlived) & wait";
+    let plain = run_on(
+        &fleet.urls(),
+        &["--ttl", "1s", "key", "--", "sh", "-c", script],
+    );
+    let Some(mut command) = in_namespace(&["--mount-proc"], &plain) else {
+        return;
+    };
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    marks.wait_for("ready");
+    fleet[0].pause();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("outlived").exists());
+}
+
 /// `quorlock` as the first process of a container becomes the parent of all orphans.
 #[test]
 fn as_the_first_process_it_leaves_no_zombies() {
