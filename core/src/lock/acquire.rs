@@ -453,6 +453,7 @@ impl Acquisition {
         attempt: u32,
         answer: RoundAnswer,
     ) -> Next {
+        let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
         let answer = match answer {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
@@ -464,7 +465,9 @@ impl Acquisition {
             if round.asked_again.union(round.failed).contains(node) {
                 return Next::Stay;
             }
-            if has_failed {
+            if is_unsent {
+                round.not_sent.insert(node);
+            } else if has_failed {
                 round.asked_again.insert(node);
                 self.ask(cx, node.into(), false);
                 return Next::Stay;

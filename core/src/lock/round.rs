@@ -42,6 +42,9 @@ pub(crate) struct Round {
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) scriptless: NodeSet,
+    /// Those of the `scriptless` nodes that were not sent the `SET` after all. They stay in `asked`, because they may have got
+    /// the `ZADD`: if they were asked again, its reply would count as a grant.
+    pub(crate) not_sent: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_again: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
@@ -136,6 +139,7 @@ impl Round {
             freed: NodeSet::EMPTY,
             answered_early: NodeSet::EMPTY,
             scriptless: NodeSet::EMPTY,
+            not_sent: NodeSet::EMPTY,
             asked_again: NodeSet::EMPTY,
             reloaded: NodeSet::EMPTY,
             token,
@@ -251,7 +255,8 @@ impl Round {
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.scriptless.difference(self.token_too_low);
         let taken = self.asked_again.difference(has_other_owner);
-        self.asked.difference(self.contended.difference(taken))
+        let without = self.contended.difference(taken).union(self.not_sent);
+        self.asked.difference(without)
     }
 
     /// Ends the time of the round: nodes without an answer have failed.

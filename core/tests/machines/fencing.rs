@@ -572,6 +572,19 @@ fn plain_round(world: &mut World) -> [Command; 3] {
         .map(|operation| world.command(operation))
 }
 
+/// A frozen node soon gets no more acquires. If it still got a release for each lock, these would fill the client.
+#[test]
+fn a_node_that_was_not_sent_the_lock_gets_no_release() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let [_, set, count] = plain_round(&mut world);
+    world.answer(2, &set, Said::Overloaded);
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.set.release(world.now, lock).unwrap();
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
+}
+
 /// `SET` would not check that the node is armed, would not count its replicas, and would overtake a fair queue.
 #[test]
 fn some_settings_need_a_script_even_for_a_free_lock() {
