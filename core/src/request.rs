@@ -90,7 +90,7 @@ impl AcquireRequest {
         if let Some(place_ttl) = self.fairness.and_then(Fairness::short_place_ttl) {
             return Err(RequestError::PlaceTooShort { place_ttl });
         }
-        let (count, max) = (keys.len(), config.limits.keys);
+        let (count, max) = (keys.len(), config.limits.most_keys());
         if count > max {
             return Err(RequestError::TooManyKeys { count, max });
         }

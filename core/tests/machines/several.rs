@@ -140,6 +140,21 @@ fn locks_of_one_key_and_of_several_do_not_wait_for_each_other_in_the_client() {
     assert_eq!(world.command(Operation::Acquire).keys.len(), 2);
 }
 
+/// The reply to a release may have a code for each key, and a reply that is too long ends its connection.
+#[test]
+fn a_lock_has_no_more_keys_than_it_can_release() {
+    for (elements, max) in [(100, 99), (usize::MAX, 4_000)] {
+        let mut config = config(1);
+        (config.limits.keys, config.limits.decoder.elements) = (usize::MAX, elements);
+        let mut world = World::with(&config);
+        let count = max + 1;
+        let keys = Keys::new((0..count).map(|it| it.to_string())).unwrap();
+        let request = AcquireRequest::all(keys, Ttl::from_millis(1_000));
+        let refused = world.set.acquire(world.now, request);
+        assert_eq!(refused, Err(RequestError::TooManyKeys { count, max }));
+    }
+}
+
 #[test]
 fn a_request_is_checked_key_by_key() {
     let mut config = config(1);
