@@ -16,7 +16,7 @@ use crate::cluster::slots::SlotMap;
 use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::nodes::NodeState;
-use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::wire::command::CommandId;
@@ -26,7 +26,8 @@ impl CoreClient {
     /// Connects to the seeds that are not in use yet. Returns all seeds for which the client has room.
     pub(super) fn find_seeds(&mut self) -> NodeSet {
         let seeds = self.config.cluster.iter().flat_map(|it| &it.seeds);
-        let seeds: Vec<_> = seeds.cloned().collect();
+        // leave room for a primary: the cluster may know its nodes under other addresses
+        let seeds: Vec<_> = seeds.take(MAX_NODES - 1).cloned().collect();
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
 

@@ -109,6 +109,16 @@ fn renewals_that_wait_for_a_node_follow_their_slot() {
     assert_eq!(world.events().into_iter().filter(is_renewal).count(), LOCKS);
 }
 
+/// The cluster knows its nodes under other names, for example by their addresses.
+#[test]
+fn the_most_seeds_leave_room_for_a_primary() {
+    let seeds: Vec<_> = (0..MAX_NODES).map(|it| format!("seed{it}")).collect();
+    let mut world = World::new(&seeds.iter().map(String::as_str).collect::<Vec<_>>());
+    world.connect("seed0");
+    world.tell_slots("seed0", &[(0, 16_383, "a")]);
+    assert!(world.find("a").is_some());
+}
+
 #[test]
 fn a_node_that_was_not_known_is_connected_and_then_asked() {
     let mut world = World::halves();
