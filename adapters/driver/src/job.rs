@@ -326,9 +326,10 @@ impl Job {
             }
             // This host has seen no mark, but other hosts start a scheduled job at about the same time. Even a grant may have taken
             // longer than their mark has lasted.
-            _ if self.is_scheduled && !self.done_for.is_zero() => {
-                Some(Doubt::new(began, self.done_for, Box::default()))
-            }
+            _ if self.is_scheduled && !self.done_for.is_zero() => Some(Doubt::new(
+                self.marks_end(began, self.done_for),
+                Box::default(),
+            )),
             Ok(_) | Err(_) => None,
         }
     }
@@ -337,7 +338,13 @@ impl Job {
     /// mark.
     fn running_at(&self, at: Instant) -> Option<Doubt> {
         let shortest = self.shortest_mark();
-        (!shortest.is_zero()).then(|| Doubt::new(at, shortest, Box::default()))
+        (!shortest.is_zero()).then(|| Doubt::new(self.marks_end(at, shortest), Box::default()))
+    }
+
+    /// The earliest end of marks that last for `left` from `asked` on. The server's clock may be faster than ours.
+    fn marks_end(&self, asked: Instant, left: Duration) -> Instant {
+        let drift = self.request.handle.state.lock().core.config().drift;
+        asked + left.saturating_sub(drift.over(left).max(left / 16))
     }
 
     /// Asks once, which shows soon whether another host runs the job or has done it.
@@ -531,7 +538,7 @@ impl WaitingHost<'_> {
         }
         // once the marks have expired, no answer can show whether there were enough of them
         if !self.may_have_missed_mark() {
-            if let Some(marks) = Doubt::of_marks(&status, asked, blocking) {
+            if let Some(marks) = Doubt::of_marks(job, &status, asked, blocking) {
                 self.doubt = Some(marks);
             } else if silent.len() < blocking {
                 // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.
@@ -557,11 +564,9 @@ struct Doubt {
 }
 
 impl Doubt {
-    /// Marks that last for `left` from `asked` on.
-    fn new(asked: Instant, left: Duration, problems: Box<[(String, Problem)]>) -> Self {
+    fn new(marks_end: Instant, problems: Box<[(String, Problem)]>) -> Self {
         Self {
-            // the server's clock may be faster than ours
-            marks_end: asked + left / 16 * 15,
+            marks_end,
             problems,
             outage: Box::default(),
         }
@@ -581,13 +586,14 @@ impl Doubt {
     }
 
     /// The doubt if some nodes have the mark, and at least `blocking` nodes have it or have not answered.
-    fn of_marks(status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
+    fn of_marks(job: &Job, status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
         let left = status.nodes.iter().filter_map(|it| mark(&it.1)).min()?;
         let problems = status.nodes.iter().filter_map(|node @ (name, answer)| {
             let marked = mark(answer).map(|_| (name.clone(), Problem::Marked));
             marked.or_else(|| unread(node))
         });
-        Some(Self::new(asked, left, problems.collect())).filter(|it| it.problems.len() >= blocking)
+        let doubt = Self::new(job.marks_end(asked, left), problems.collect());
+        Some(doubt).filter(|it| it.problems.len() >= blocking)
     }
 }
 

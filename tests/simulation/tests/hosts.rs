@@ -16,8 +16,8 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits, LostCause,
-    Request, RestartCheck, RunError, Runtime, Verdict,
+    AcquireError, Client, Drift, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits,
+    LostCause, Request, RestartCheck, RunError, Runtime, Verdict,
 };
 use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -198,6 +198,35 @@ fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
             assert!(error.is_final());
         }
     }
+}
+
+/// On a server with a fast clock, a mark of 7.5 s may be gone after 5 s. Deleting the mark has the same effect.
+#[test]
+fn a_host_allows_for_the_drift_that_it_was_given() {
+    let world = Hosts::new(1, 0);
+    let drift = Drift {
+        ppm: 500_000,
+        ..Drift::DEFAULT
+    };
+    let [first, second] = [(); 2].map(|()| {
+        let client = world.builder().drift(drift).build().unwrap();
+        client.job("job").every(INTERVAL)
+    });
+    let result = world.clone().run(async move {
+        let mut turn = pin!(second.acquire_within(INTERVAL));
+        let running = first.acquire_within(SECOND).await.unwrap();
+        assert!(within(&world, SECOND * 2, &mut turn).await.is_none());
+        if let JobTurn::Mine(guard) = running {
+            guard.finish(INTERVAL / 8).await;
+        }
+        world.sleep(INTERVAL / 8 * 2 / 3).await;
+        world.delete(0, "job");
+        turn.await
+    });
+    assert!(
+        matches!(result, Err(AcquireError::MayBeDone { .. })),
+        "{result:?}"
+    );
 }
 
 /// Four hosts start at the same time, so some see a split vote and no holder. Each host that has to wait is paused until the mark
