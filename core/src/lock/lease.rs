@@ -224,7 +224,7 @@ impl Lease {
     ) -> Self {
         let ttl = request.ttl;
         let renew_at = if request.auto_extend {
-            renew_at(id, round.started, ttl)
+            renew_at(id, round.started, ttl, validity)
         } else {
             Instant::NEVER
         };
@@ -591,13 +591,14 @@ impl Lease {
             return;
         };
         let validity = cx.validity(renewal.started, renewal.ttl);
-        let is_reachable = |nodes: NodeSet| !nodes.intersection(cx.nodes.connected).is_empty();
+        let connected = cx.nodes.connected;
+        let is_reachable = |nodes: NodeSet| !nodes.intersection(connected).is_empty();
         renewal.outcome = match renewal.decision() {
             Decision::Pending => {
                 if is_reachable(renewal.failed) {
                     // the other nodes may be frozen
-                    let pause = cx.random.jitter(cx.config.timing.retry.pause(u32::MAX));
-                    self.renew_at = self.renew_at.min(cx.now + pause);
+                    let at = retry_at(cx, cx.config.timing.retry.pause(u32::MAX), renewal.ttl);
+                    self.renew_at = self.renew_at.min(at);
                 }
                 return;
             }
@@ -606,12 +607,13 @@ impl Lease {
         };
         let renewal = *renewal;
         self.renew_at = Instant::NEVER;
+        cx.renewals.waiting.forget(self.id.index());
         if let (Decision::Won, Some(validity)) = (renewal.outcome, validity) {
             self.validity.until = self.validity.until.max(validity.until);
             self.validity.lost_at = self.validity.lost_at.max(validity.lost_at);
             self.upkeep.failures = 0;
             if self.auto_extend {
-                self.renew_at = renew_at(self.id, renewal.started, renewal.ttl);
+                self.renew_at = renew_at(self.id, renewal.started, renewal.ttl, validity);
             }
             if !renewal.held_by_other.is_empty() {
                 self.renew_early(cx);
@@ -632,10 +634,10 @@ impl Lease {
             let to_ask = renewal.failed.union(renewal.asked_later);
             let came_too_late = renewal.decision() == Decision::Won;
             self.renew_at = if is_reachable(to_ask) || came_too_late {
-                cx.now + cx.random.jitter(timing.retry.pause(self.upkeep.failures))
+                retry_at(cx, timing.retry.pause(self.upkeep.failures), renewal.ttl)
             } else if cx.topology.is_cluster() {
                 // another node may have the key by now; the client asks for the map of slots with the same pauses
-                cx.now + cx.random.jitter(timing.refresh.pause(self.upkeep.failures))
+                retry_at(cx, timing.refresh.pause(self.upkeep.failures), renewal.ttl)
             } else {
                 // no node can be asked now; `on_voter_back` renews earlier if one connects again
                 self.validity.lost_at
@@ -839,9 +841,17 @@ impl Lease {
 
 /// When to renew a lease that was requested at `started`: after a quarter to a third of its length. The point differs between the
 /// locks of a client, so that locks which were acquired together are not renewed together.
-fn renew_at(lock: Id, started: Instant, ttl: Ttl) -> Instant {
+fn renew_at(lock: Id, started: Instant, ttl: Ttl, validity: Validity) -> Instant {
     let ttl = ttl.as_duration();
-    started + (ttl / 3).saturating_sub(share_of(lock, ttl / 12))
+    let after = (ttl / 3).saturating_sub(share_of(lock, ttl / 12));
+    // a large allowance for drift leaves little of the lease
+    started + after.min(validity.lost_at.duration_since(started) / 2)
+}
+
+/// When to ask the nodes again for a renewal of this length. The pause leaves time for several tries, whatever the settings are.
+fn retry_at(cx: &mut Context, pause: Duration, ttl: Ttl) -> Instant {
+    let longest = (ttl.as_duration() / 4).max(Duration::from_millis(1));
+    cx.now + cx.random.jitter(pause.min(longest))
 }
 
 /// A part of `span`, which differs between locks. The parts of any number of locks are spread evenly. Source: the multiples of
