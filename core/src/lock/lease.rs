@@ -172,9 +172,11 @@ impl Renewal {
     /// the previous renewal and have answered it since.
     const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
         let free = self.asked_later.difference(renewing);
-        let again = self.failed.union(free).intersection(connected);
-        self.failed = self.failed.difference(again);
-        self.asked_later = self.asked_later.difference(again);
+        self.asked_later = self.asked_later.difference(free);
+        // a node without a connection counts as failed, so that it is asked when it is back
+        let unasked = self.failed.union(free);
+        let again = unasked.intersection(connected);
+        self.failed = unasked.difference(again);
         self.outcome = Decision::Pending;
         again
     }
@@ -528,9 +530,11 @@ impl Lease {
         let Some(renewal) = &mut upkeep.renewal else {
             return;
         };
-        if answer.as_ref().is_err_and(CommandError::wants_script) && renewal.reloaded.insert(node) {
-            self.ask_to_renew(cx, node.into(), true);
-            return;
+        if !answer.as_ref().is_err_and(CommandError::wants_script) {
+            // the node may not have got the text, so a retry may need it again
+            renewal.reloaded.remove(node);
+        } else if renewal.reloaded.insert(node) {
+            return self.ask_to_renew(cx, node.into(), true);
         }
         let reply = answer.as_ref().ok().copied();
         let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));

@@ -1,8 +1,13 @@
 //! Tests held locks: renewals, repairs, extensions and losses.
 
+use core::mem;
+use std::collections::VecDeque;
+
 use quorlock_core::commands::{Operation, RunId, ServerInfo};
 use quorlock_core::event::{LeaseLostCause, Verdict};
-use quorlock_core::{AcquireRequest, Event, ExtendRequestError, LockId, Ttl, TtlError, Wait};
+use quorlock_core::{
+    AcquireRequest, Backoff, Event, ExtendRequestError, LockId, Ttl, TtlError, Wait,
+};
 
 use crate::support::wire::Wire;
 use crate::support::{
@@ -909,6 +914,150 @@ fn nodes_that_answer_late_get_the_renewals_in_portions() {
     assert_eq!(renewed, 3_000, "each of them once");
     while let Some(event) = world.poll_event() {
         assert!(matches!(event, Event::Extended(_)), "{event:?}");
+    }
+}
+
+/// A node in the test below. It has the key, and answers its open commands in order.
+#[derive(Default)]
+struct Server {
+    is_down: bool,
+    knows_script: bool,
+    open: VecDeque<Command>,
+}
+
+impl Server {
+    fn answer(&mut self, world: &mut World, index: usize, said: Said) {
+        if let Some(command) = self.open.pop_front() {
+            self.knows_script |= command.full_text;
+            let no_script = failed("NOSCRIPT No matching script.");
+            let said = if self.knows_script { said } else { no_script };
+            world.answer(index, &command, said);
+        }
+    }
+
+    fn connect(&mut self, world: &mut World, index: usize) {
+        if mem::take(&mut self.is_down) {
+            world.ready(index);
+        }
+    }
+
+    fn disconnect(&mut self, world: &mut World, index: usize) {
+        self.is_down = true;
+        world.down(index);
+        for command in self.open.drain(..) {
+            world.answer(index, &command, Said::ConnectionLost);
+        }
+    }
+}
+
+/// Nodes fail at random, until the lock has only 2 s left. From then on a quorum works, and the other nodes stay down or silent.
+fn lock_survives_faults(seed: u64) -> bool {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let count = [1, 3, 3, 4, 5][random.usize(..5)];
+    let mut world = World::new(count);
+    hold_many(&mut world, 1, Ttl::from_millis(10_000));
+    let mut servers: Vec<_> = (0..count).map(|_| Server::default()).collect();
+    let (mut valid_until, mut is_calm) = (at(9_800), false);
+    let calm_from = random.u64(4_000..20_000);
+    for now in (3_000..30_000).step_by(50) {
+        world.now = at(now);
+        world.set.handle_timeout(world.now);
+        is_calm |= now >= calm_from || valid_until <= at(now + 2_000);
+        for (index, server) in servers.iter_mut().enumerate() {
+            match random.u8(..60) {
+                _ if is_calm && index <= count / 2 => {
+                    server.connect(&mut world, index);
+                    server.answer(&mut world, index, Said::Done);
+                }
+                _ if is_calm => {}
+                0 => server.disconnect(&mut world, index),
+                1 | 2 => server.connect(&mut world, index),
+                3 | 4 => server.answer(&mut world, index, Said::Done),
+                5 => server.answer(&mut world, index, failed("BUSY a script runs")),
+                6 => server.knows_script = false,
+                _ => {}
+            }
+        }
+        for command in commands(&mut world) {
+            for node in command.to {
+                let server = &mut servers[node.index()];
+                server.open.push_back(command.clone());
+                if server.is_down {
+                    server.disconnect(&mut world, node.index());
+                }
+            }
+        }
+        while let Some(event) = world.poll_event() {
+            match event {
+                Event::Extended(it) => valid_until = it.valid_until,
+                Event::Lost(_) => return false,
+                _ => {}
+            }
+        }
+    }
+    true
+}
+
+#[test]
+fn a_lock_is_renewed_once_a_quorum_works_again() {
+    let lost: Vec<_> = (0..3_000).filter(|it| !lock_survives_faults(*it)).collect();
+    assert_eq!(lost, [0; 0], "the seeds with a lost lock");
+}
+
+/// Node 0 fails each renewal, so the leases want to ask it again, and wait for capacity. Then the other nodes renew them.
+#[test]
+fn a_renewal_that_has_won_does_not_wait_for_capacity_any_more() {
+    let mut world = World::new(3);
+    let long = Ttl::from_millis(12_000);
+    let mut locks = Vec::new();
+    for number in 0..1_100 {
+        let mut request = AcquireRequest::new(format!("key {number}"), long);
+        request.auto_extend = false;
+        locks.push(world.set.acquire(world.now, request).unwrap());
+        let acquire = world.command(Operation::Acquire);
+        world.answer_all(&acquire, &Said::Done);
+    }
+    for lock in locks {
+        world.set.extend(world.now, lock, long).unwrap();
+    }
+    let renewals = commands(&mut world);
+    for renewal in &renewals {
+        world.answer(0, renewal, failed("BUSY a script runs"));
+    }
+    world.set.handle_timeout(at(300));
+    world.now = at(300);
+    for renewal in &renewals {
+        world.answer(1, renewal, Said::Done);
+        world.answer(2, renewal, Said::Done);
+    }
+    // the renewals that were still open when capacity came back have asked node 0 again
+    assert!(commands(&mut world).iter().all(|it| it.to == nodes(&[0])));
+}
+
+#[test]
+fn a_large_drift_leaves_time_for_a_renewal() {
+    let mut config = config(1);
+    config.drift.margin = millis(700);
+    let mut world = World::with(&config);
+    world.hold();
+    world.run_to(200);
+    world.command(Operation::Extend);
+}
+
+#[test]
+fn long_pauses_between_rounds_leave_time_to_repeat_a_renewal() {
+    // with three nodes, the renewal stays open
+    for count in [1, 3] {
+        let mut config = config(count);
+        let (first, longest) = (millis(5_000), millis(5_000));
+        config.timing.retry = Backoff { first, longest };
+        let mut world = World::with(&config);
+        world.hold();
+        let renewal = world.first_renewal();
+        world.answer(0, &renewal, failed("BUSY a script runs"));
+        while world.poll_event().is_some() {}
+        world.run_to(600);
+        world.command(Operation::Extend);
     }
 }
 
