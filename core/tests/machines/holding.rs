@@ -917,11 +917,12 @@ fn nodes_that_answer_late_get_the_renewals_in_portions() {
     }
 }
 
-/// A node in the test below. It has the key, and answers its open commands in order.
+/// A node in the test below. It answers its open commands in order.
 #[derive(Default)]
 struct Server {
     is_down: bool,
     knows_script: bool,
+    lacks_key: bool,
     open: VecDeque<Command>,
 }
 
@@ -930,7 +931,12 @@ impl Server {
         if let Some(command) = self.open.pop_front() {
             self.knows_script |= command.full_text;
             let no_script = failed("NOSCRIPT No matching script.");
-            let said = if self.knows_script { said } else { no_script };
+            let said = match (said, command.operation()) {
+                _ if !self.knows_script => no_script,
+                (Said::Done, Operation::Extend) if self.lacks_key => Said::Missing,
+                (said, _) => said,
+            };
+            self.lacks_key &= said != Said::Done;
             world.answer(index, &command, said);
         }
     }
@@ -950,12 +956,17 @@ impl Server {
     }
 }
 
-/// Nodes fail at random, until the lock has only 2 s left. From then on a quorum works, and the other nodes stay down or silent.
+/// Nodes fail at random, and a minority may lose the key. That ends at the latest when the lock has only 2 s left. From then on a
+/// quorum works, and the other nodes stay down or silent.
 fn lock_survives_faults(seed: u64) -> bool {
     let mut random = fastrand::Rng::with_seed(seed);
     let count = [1, 3, 3, 4, 5][random.usize(..5)];
     let mut world = World::new(count);
-    hold_many(&mut world, 1, Ttl::from_millis(10_000));
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    let lock = world.set.acquire(world.now, request).unwrap();
+    let acquire = world.command(Operation::Acquire);
+    world.answer_all(&acquire, &Said::Done);
+    let mut working = Vec::new();
     let mut servers: Vec<_> = (0..count).map(|_| Server::default()).collect();
     let (mut valid_until, mut is_calm) = (at(9_800), false);
     let calm_from = random.u64(4_000..20_000);
@@ -963,9 +974,21 @@ fn lock_survives_faults(seed: u64) -> bool {
         world.now = at(now);
         world.set.handle_timeout(world.now);
         is_calm |= now >= calm_from || valid_until <= at(now + 2_000);
+        let mut with_key: Vec<_> = (0..count).filter(|it| !servers[*it].lacks_key).collect();
+        random.shuffle(&mut with_key);
+        let quorum = with_key[..=count / 2].to_vec();
+        if is_calm && working.is_empty() {
+            working.clone_from(&quorum);
+        }
+        if !is_calm && random.u8(..40) == 0 {
+            world
+                .set
+                .extend(world.now, lock, Ttl::from_millis(10_000))
+                .unwrap();
+        }
         for (index, server) in servers.iter_mut().enumerate() {
             match random.u8(..60) {
-                _ if is_calm && index <= count / 2 => {
+                _ if working.contains(&index) => {
                     server.connect(&mut world, index);
                     server.answer(&mut world, index, Said::Done);
                 }
@@ -975,6 +998,7 @@ fn lock_survives_faults(seed: u64) -> bool {
                 3 | 4 => server.answer(&mut world, index, Said::Done),
                 5 => server.answer(&mut world, index, failed("BUSY a script runs")),
                 6 => server.knows_script = false,
+                7 if !quorum.contains(&index) => server.lacks_key = true,
                 _ => {}
             }
         }
@@ -1000,7 +1024,7 @@ fn lock_survives_faults(seed: u64) -> bool {
 
 #[test]
 fn a_lock_is_renewed_once_a_quorum_works_again() {
-    let lost: Vec<_> = (0..3_000).filter(|it| !lock_survives_faults(*it)).collect();
+    let lost: Vec<_> = (0..5_000).filter(|it| !lock_survives_faults(*it)).collect();
     assert_eq!(lost, [0; 0], "the seeds with a lost lock");
 }
 
