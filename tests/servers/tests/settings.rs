@@ -15,8 +15,8 @@ use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{
-    Builder, Credentials, Guard, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing, Ttl,
-    Warning,
+    Builder, Credentials, Guard, Limits, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing,
+    Ttl, Warning,
 };
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
@@ -37,6 +37,31 @@ fn the_default_lease_is_not_longer_than_max_ttl() {
     let client = builder.nodes([server.url()]).unwrap().build().unwrap();
     let guard = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap();
     assert_eq!(guard.ttl(), Duration::from_secs(5));
+}
+
+/// One key is missing, so the reply to the release has a code for each key.
+#[test]
+fn a_lock_with_the_most_keys_is_renewed_and_released() {
+    let server = Server::start(&Options::new());
+    let limits = Limits {
+        keys: usize::MAX,
+        ..Limits::DEFAULT
+    };
+    let builder = builder().limits(limits).nodes([server.url()]);
+    let client = builder.unwrap().build().unwrap();
+    let request = client.lock_all((0..4_000).map(|it| format!("key {it}")));
+    let mut connection = Connection::to(&server);
+    for is_whole in [true, false] {
+        let guard = block_on(request.clone().acquire_within(PATIENCE)).unwrap();
+        block_on(guard.extend(guard.ttl())).unwrap();
+        if !is_whole {
+            connection.call(&["DEL", "key 7"]);
+        }
+        let release = block_on(guard.release());
+        assert_eq!(release.lost.is_none(), is_whole, "{release}");
+        let left = connection.call(&["EXISTS", "key 0", "key 3999"]);
+        assert_eq!(left.value().as_int(), Some(0));
+    }
 }
 
 #[test]
