@@ -385,7 +385,7 @@ impl AllOrNothing {
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let nanos = u64::try_from(longest.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos((mixed ^ (mixed >> 31)) % nanos.saturating_add(1).max(1))
+        Duration::from_nanos((mixed ^ (mixed >> 31)) % nanos.saturating_add(1))
     }
 
     fn end(&mut self, last: PartStep) {

@@ -196,10 +196,8 @@ impl PendingParts {
             Some(Duration::ZERO) => Wait::Try,
             Some(patience) => Wait::Until(Instant::ORIGIN + patience),
         };
-        let mut seed = [0; 8];
         // without random numbers, two callers may refuse each other for longer
-        let _ = getrandom::fill(&mut seed);
-        let seed = u64::from_ne_bytes(seed);
+        let seed = getrandom::u64().unwrap_or_default();
         let part = |(place, request)| PendingPart {
             place,
             request,
