@@ -916,8 +916,9 @@ impl Acquisition {
         }
     }
 
-    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If the lock waits
-    /// because too few nodes could be reached, the next round starts as soon as a quorum votes.
+    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If it goes into
+    /// quarantine, its grant no longer counts. If the lock waits because too few nodes could be reached, the next round starts as
+    /// soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
@@ -939,6 +940,18 @@ impl Acquisition {
                 round.ask(node);
                 self.ask(cx, node.into(), false);
                 Next::Stay
+            }
+            // The key of another owner may have expired early there. The node stays in `asked`, so it gets our release.
+            State::Acquiring(round)
+                if round.granted.contains(node)
+                    && matches!(
+                        cx.nodes.problem(node, cx.now),
+                        Some(Problem::Quarantined(_))
+                    ) =>
+            {
+                round.granted.remove(node);
+                round.count(node, Vote::Failed);
+                self.decide(cx)
             }
             State::Acquiring(round)
                 if round.awaited.contains(node) && !cx.nodes.awaited.contains(node) =>
