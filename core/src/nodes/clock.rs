@@ -18,10 +18,12 @@ pub(crate) struct ServerClock {
 }
 
 impl ServerClock {
-    pub(crate) fn new(sample: ClockSample) -> Self {
+    pub(crate) fn new(sample: ClockSample, drift: Drift) -> Self {
+        // the server may have read its clock at once, and gained time until we read the answer
+        let gained = micros(drift.rate_over(sample.heard.duration_since(sample.asked)));
         Self {
             low: offset(sample.server_us, sample.heard),
-            high: offset(sample.server_us, sample.asked),
+            high: offset(sample.server_us, sample.asked).saturating_add(gained),
             at: sample.heard,
         }
     }
@@ -29,7 +31,7 @@ impl ServerClock {
     /// Adds a new sample. If the clock has jumped forward by more than the drift allows, returns by how much. A jump back only
     /// makes leases longer, so it is just noted.
     pub(crate) fn follow(&mut self, sample: ClockSample, drift: Drift) -> Option<Duration> {
-        let new = Self::new(sample);
+        let new = Self::new(sample, drift);
         let slack = micros(drift.rate_over(sample.heard.duration_since(self.at)));
         let low = self.low.saturating_sub(slack);
         let high = self.high.saturating_add(slack);
@@ -102,9 +104,20 @@ mod tests {
         }
     }
 
+    /// The first reading of a clock, without an allowance for drift.
+    fn first(sample: ClockSample) -> ServerClock {
+        ServerClock::new(
+            sample,
+            Drift {
+                ppm: 0,
+                ..Drift::DEFAULT
+            },
+        )
+    }
+
     #[test]
     fn a_slow_answer_is_no_jump() {
-        let mut clock = ServerClock::new(sample(0, 100, 50, 0));
+        let mut clock = first(sample(0, 100, 50, 0));
         // executed at once, but read ten seconds later; and the other way round
         let late = sample(1_000, 10_000_000, 1_100, 0);
         assert_eq!(clock.follow(late, Drift::DEFAULT), None);
@@ -118,9 +131,19 @@ mod tests {
         );
     }
 
+    /// The server's clock runs 0.5 % faster than ours.
+    #[test]
+    fn drift_while_an_answer_lies_unread_is_no_jump() {
+        let mut clock = first(sample(0, 100, 50, 0));
+        let late = sample(200, 1_000_000, 250, 1);
+        assert_eq!(clock.follow(late, Drift::DEFAULT), None);
+        let next = sample(1_000_000, 1_000_100, 1_000_050, 5_000);
+        assert_eq!(clock.follow(next, Drift::DEFAULT), None);
+    }
+
     #[test]
     fn only_steps_forward_are_told() {
-        let mut clock = ServerClock::new(sample(0, 100, 50, 0));
+        let mut clock = first(sample(0, 100, 50, 0));
         let forward = clock.follow(sample(1_000, 1_100, 1_050, 50_000), Drift::DEFAULT);
         let told = forward.unwrap();
         assert!(
@@ -140,7 +163,7 @@ mod tests {
         // 1 % of ten seconds, and 2 ms
         for (later, allowed) in [(200, 2_002), (10_000_000, 102_000)] {
             for (ahead, told) in [(allowed, None), (allowed + 1, Some(2_001))] {
-                let mut clock = ServerClock::new(sample(0, 0, 0, 0));
+                let mut clock = first(sample(0, 0, 0, 0));
                 let step = clock.follow(sample(later, later, later, ahead), Drift::DEFAULT);
                 assert_eq!(step, told.map(Duration::from_micros), "{ahead}");
             }
@@ -149,7 +172,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_comes_faster_tells_more() {
-        let mut clock = ServerClock::new(sample(0, 100, 50, 0));
+        let mut clock = first(sample(0, 100, 50, 0));
         let now = Instant::since_origin(Duration::from_micros(200));
         assert_eq!(clock.at_least(now), EPOCH + 150);
         clock.follow(sample(200, 200, 200, 0), Drift::DEFAULT);
@@ -158,8 +181,8 @@ mod tests {
 
     #[test]
     fn clocks_are_apart_by_what_is_certain() {
-        let one = ServerClock::new(sample(0, 100, 50, 0));
-        let two = ServerClock::new(sample(0, 100, 50, 10_000));
+        let one = first(sample(0, 100, 50, 0));
+        let two = first(sample(0, 100, 50, 10_000));
         assert_eq!(one.skew(&two), Duration::from_micros(9_900));
         assert_eq!(two.skew(&one), Duration::from_micros(9_900));
         assert_eq!(one.skew(&one), Duration::ZERO);
@@ -171,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_step_back_is_taken_over() {
-        let mut clock = ServerClock::new(sample(0, 100, 50, 0));
+        let mut clock = first(sample(0, 100, 50, 0));
         clock.follow(sample(2_000, 2_100, 2_050, -50_000), Drift::DEFAULT);
         let now = Instant::since_origin(Duration::from_micros(2_100));
         assert_eq!(clock.at_least(now), EPOCH + 2_050 - 50_000);
@@ -180,7 +203,7 @@ mod tests {
     #[test]
     fn what_may_still_be_the_same_clock_is_no_step_back() {
         // from -50 to 50 µs, and then from -90 to -50: the clock may have been at -50 all the time
-        let mut clock = ServerClock::new(sample(0, 100, 50, 0));
+        let mut clock = first(sample(0, 100, 50, 0));
         clock.follow(sample(60, 100, 10, 0), Drift::DEFAULT);
         let now = Instant::since_origin(Duration::from_micros(100));
         assert_eq!(clock.at_least(now), EPOCH + 50);

@@ -158,7 +158,7 @@ impl Nodes {
             return false;
         };
         let Some(clock) = &mut entry.clock else {
-            entry.clock = Some(ServerClock::new(sample));
+            entry.clock = Some(ServerClock::new(sample, config.drift));
             return false;
         };
         match clock.follow(sample, config.drift) {
