@@ -35,6 +35,12 @@ impl Locks {
             return;
         }
         let before = self.cx.nodes.problem(node, now);
+        if let (NodeState::Stalled, Some(Problem::AddressChanged(_) | Problem::SameServer(_))) =
+            (&state, &before)
+        {
+            // a stalled node counts as connected, and this one must not vote
+            return;
+        }
         let is_cluster = self.cx.topology.is_cluster();
         if let NodeState::Ready(info) = &state
             && let Some(problem) = self.cx.nodes.second_vote(now, &self.cx.config, node, info)

@@ -267,14 +267,13 @@ impl Nodes {
 
     /// Keeps a node from voting for this term, or for longer if it is already in quarantine.
     fn quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
-        match self.trust(node) {
-            Some(Trust::Quarantined(known)) if known.until >= term.until => {}
-            Some(Trust::Excluded(_)) => {}
-            _ => {
-                self.set_trust(node, Trust::Quarantined(term));
-                self.timers.set(node.index(), term.until);
-            }
-        }
+        let term = match self.trust(node) {
+            Some(Trust::Quarantined(known)) if known.until >= term.until => *known,
+            Some(Trust::Excluded(_)) => return,
+            _ => term,
+        };
+        self.set_trust(node, Trust::Quarantined(term));
+        self.timers.set(node.index(), term.until);
     }
 
     fn exclude(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {

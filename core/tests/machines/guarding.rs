@@ -7,7 +7,7 @@ use quorlock_core::event::AcquireFailure;
 use quorlock_core::{Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
 
 use crate::support::{
-    Said, World, acquired, at, clock, encoded, failed, failure, guarded, millis, node, nodes,
+    Said, World, acquired, at, clock, encoded, failed, failure, guarded, held, millis, node, nodes,
     quarantine, run_to, up,
 };
 
@@ -604,6 +604,53 @@ fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
     // the slow node has not answered, and may be frozen
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
+}
+
+/// The clock of the first node has jumped, so the key of the holder has expired there. A new client asks this node before it knows
+/// a second clock.
+#[test]
+fn a_grant_stops_counting_if_the_clock_of_its_node_turns_out_wrong() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, HOUR_US, 9_999);
+    world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, Said::Done);
+    for (index, said) in [(1, Said::Done), (2, held(500))] {
+        connect_ahead(&mut world, index, 0, 9_999);
+        let command = world.command(Operation::Acquire);
+        world.answer(index, &command, said);
+    }
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
+    failure(world.event());
+}
+
+#[test]
+fn the_quarantine_for_a_jump_before_the_connection_ends_too() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    world.down(0);
+    let jump = clock(&world, HOUR_US);
+    world.set.handle_clock(world.now, node(0), jump);
+    connect_ahead(&mut world, 0, HOUR_US, 9_999);
+    quarantine(&world, 0);
+    run_to(&mut world, 100_000);
+    assert_eq!(world.set.problem(node(0)), None);
+}
+
+/// A program around `Locks` may keep the second connection to a server, and go on reporting its state.
+#[test]
+fn a_stall_does_not_let_a_server_vote_twice() {
+    let mut world = guarded(2, RestartCheck::Uptime);
+    let ready = || NodeState::Ready(up(9_999));
+    world.set.handle_node(world.now, node(0), ready());
+    for state in [ready(), NodeState::Stalled, ready()] {
+        world.set.handle_node(world.now, node(1), state);
+    }
+    let problem = world.set.problem(node(1));
+    assert!(
+        matches!(problem, Some(Problem::SameServer(_))),
+        "{problem:?}"
+    );
 }
 
 /// The keys of the second node have expired early. They do not come back if a clock changes later.
