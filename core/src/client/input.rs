@@ -82,6 +82,8 @@ impl CoreClient {
         }
         if found.map_may_be_old {
             self.cluster.in_trouble.insert(node);
+        }
+        if found.map_may_be_old || found.lacks_replicas {
             // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
@@ -130,6 +132,8 @@ struct Found {
     redirects: Vec<(CommandId, Redirect)>,
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
+    /// Too few replicas have a grant. In a cluster, one of them may be the primary by now.
+    lacks_replicas: bool,
     /// When `CLUSTER SLOTS` was sent, and its reply, which is empty if it could not be read.
     slots: Option<(Instant, SlotsReply)>,
     /// The node is of no use for a while.
@@ -323,6 +327,7 @@ impl Reader<'_> {
         for (command, answer) in self.deferred.granted.drain(..) {
             let operation = command.operation;
             let answer = if let Some(got) = replication.count(value) {
+                self.found.lacks_replicas |= got < u32::from(replication.replicas);
                 replication.judge(answer, got)
             } else {
                 self.found.unexpected(operation)
