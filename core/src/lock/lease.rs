@@ -177,6 +177,9 @@ impl Renewal {
         let unasked = self.failed.union(free);
         let again = unasked.intersection(connected);
         self.failed = unasked.difference(again);
+        // each try may send the text of the script again, and follow redirects again
+        self.reloaded = self.reloaded.difference(again);
+        self.redirects = Redirects::NONE;
         self.outcome = Decision::Pending;
         again
     }
@@ -337,7 +340,10 @@ impl Lease {
                 // if the node was asked again, `SET` may have taken the lock before the script was refused
                 if is_taken || !self.upkeep.asked_again.contains(node) {
                     self.may_hold.remove(node);
-                    self.upkeep.missing.insert(node);
+                    // in a cluster, the slot may come back to this node, and bring the key along
+                    if !cx.topology.is_cluster() {
+                        self.upkeep.missing.insert(node);
+                    }
                 }
                 // a renewal shows whether the node needs a repair
                 if answer.is_ok() {
@@ -530,11 +536,9 @@ impl Lease {
         let Some(renewal) = &mut upkeep.renewal else {
             return;
         };
-        if !answer.as_ref().is_err_and(CommandError::wants_script) {
-            // the node may not have got the text, so a retry may need it again
-            renewal.reloaded.remove(node);
-        } else if renewal.reloaded.insert(node) {
-            return self.ask_to_renew(cx, node.into(), true);
+        if answer.as_ref().is_err_and(CommandError::wants_script) && renewal.reloaded.insert(node) {
+            self.ask_to_renew(cx, node.into(), true);
+            return;
         }
         let reply = answer.as_ref().ok().copied();
         let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));
@@ -776,6 +780,20 @@ impl Lease {
         }
     }
 
+    /// The slots of a cluster have moved. If the last renewal has gone to a node that has lost the slot and does not answer, asks
+    /// the new node at once. A node that answers names the new one itself.
+    pub(crate) fn follow_slot(&mut self, cx: &Context) {
+        let Some(Renewal { group, outcome, .. }) = self.upkeep.renewal else {
+            return;
+        };
+        let is_wanted =
+            outcome == Decision::Pending || outcome == Decision::Lost && self.auto_extend;
+        let is_silent = group.voters.intersection(cx.nodes.responsive).is_empty();
+        if is_wanted && is_silent && group != cx.group(&self.keys, cx.nodes.connected) {
+            self.renew_at = cx.now;
+        }
+    }
+
     /// A node of a cluster has redirected a renewal. Returns false if its answer no longer matters, or after too many redirects.
     pub(crate) fn redirect_renewal(
         &mut self,
@@ -790,12 +808,17 @@ impl Lease {
         if !renewal.redirects.follow(to.asking) {
             return false;
         }
-        let fresh = renewal.retarget(to.node, cx.nodes.connected);
+        let (fresh, ttl) = (renewal.retarget(to.node, cx.nodes.connected), renewal.ttl);
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
         if cx.nodes.awaited.contains(to.node) {
             // `on_voter_back` asks the node when it is connected; the timer ends this wait
-            let pause = cx.config.timing.retry.pause(u32::MAX);
+            let pause = cx
+                .config
+                .timing
+                .retry
+                .pause(u32::MAX)
+                .min(longest_pause(ttl));
             self.renew_at = self.renew_at.min(cx.now + pause);
         } else {
             self.settle_renewal(cx);
@@ -852,10 +875,14 @@ fn renew_at(lock: Id, started: Instant, ttl: Ttl, validity: Validity) -> Instant
     started + after.min(validity.lost_at.duration_since(started) / 2)
 }
 
-/// When to ask the nodes again for a renewal of this length. The pause leaves time for several tries, whatever the settings are.
+/// The longest pause between two tries of a renewal of this length. It leaves time for several tries, whatever the settings are.
+fn longest_pause(ttl: Ttl) -> Duration {
+    (ttl.as_duration() / 4).max(Duration::from_millis(1))
+}
+
+/// When to try a renewal of this length again, after about this `pause`.
 fn retry_at(cx: &mut Context, pause: Duration, ttl: Ttl) -> Instant {
-    let longest = (ttl.as_duration() / 4).max(Duration::from_millis(1));
-    cx.now + cx.random.jitter(pause.min(longest))
+    cx.now + cx.random.jitter(pause.min(longest_pause(ttl)))
 }
 
 /// A part of `span`, which differs between locks. The parts of any number of locks are spread evenly. Source: the multiples of

@@ -187,6 +187,7 @@ impl Locks {
         self.cx.topology = Topology::Cluster(map);
         for id in self.table.entries.ids() {
             self.acquiring(id, Acquisition::follow_slot);
+            self.holding(id, |lease, cx| lease.follow_slot(cx));
         }
         self.cx.retarget_releases();
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use quorlock_core::{
     AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
-    Ttl, Wait,
+    Replication, Ttl, Wait,
     event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
@@ -1217,6 +1217,111 @@ fn a_lock_is_held_although_its_slot_comes_back() {
     world.client.extend(world.now, lock, ttl).unwrap();
     assert_eq!(world.events(), []);
     assert!(world.sent("b").contains(script::EXTEND.sha));
+}
+
+/// The answer of `b` to the acquire comes only during a renewal.
+#[test]
+fn a_late_redirect_of_the_acquire_does_not_end_the_lock() {
+    let mut world = World::halves();
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    want_map(&mut world);
+    tell(&mut world, 1_100, "a");
+    world.sent("a");
+    world.receive("a", DONE);
+    renew(&mut world, lock, 10_000);
+    world.sent("a");
+    world.receive("b", &(World::moved("a") + DONE));
+    world.events();
+    world.receive("a", &World::moved("b"));
+    assert_eq!(world.events(), []);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+}
+
+/// Takes `foo` on `b`.
+fn hold(world: &mut World) -> LockId {
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", DONE);
+    lock
+}
+
+fn renew(world: &mut World, lock: LockId, ttl: u32) {
+    let ttl = Ttl::from_millis(ttl);
+    world.client.extend(world.now, lock, ttl).unwrap();
+}
+
+/// `b` keeps other slots, so the client does not drop it.
+#[test]
+fn a_renewal_leaves_a_frozen_node_that_has_lost_the_slot() {
+    let mut world = World::halves();
+    let lock = hold(&mut world);
+    renew(&mut world, lock, 10_000);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+    let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
+    for millis in (1_000..3_500).step_by(100) {
+        world.to(millis);
+        let sent = world.sent("a");
+        if sent.contains(script::EXTEND.sha) {
+            return;
+        } else if sent.contains(SLOTS) {
+            world.receive("a", &map);
+        }
+    }
+    panic!("the renewal still waits for the frozen node");
+}
+
+#[test]
+fn a_renewal_waits_only_briefly_for_a_new_node_to_connect() {
+    let mut config = World::config(&["a"]);
+    config.timing.retry.longest = millis(60_000);
+    let mut world = World::with(config, "").found();
+    let lock = hold(&mut world);
+    renew(&mut world, lock, 10_000);
+    world.sent("b");
+    world.receive("b", &World::ask("c"));
+    world.to(3_600);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+}
+
+/// The nodes redirect in a circle for a while. The last redirect of the first try is an `ASK` of the primary.
+#[test]
+fn the_next_try_of_a_renewal_follows_redirects_again() {
+    let mut world = World::halves();
+    let request = AcquireRequest::new("foo", Ttl::from_millis(10_000));
+    let lock = world.client.acquire(world.now, request).unwrap();
+    world.sent("b");
+    world.receive("b", DONE);
+    renew(&mut world, lock, 10_000);
+    let mut last = "b";
+    for to in ["c", "a", "b", "a", "b"] {
+        world.sent(last);
+        world.receive(last, &World::moved(to));
+        if to == "c" {
+            world.connect("c");
+        }
+        last = to;
+    }
+    world.sent("b");
+    world.receive("b", &World::ask("a"));
+    assert!(!world.sent("a").contains(script::EXTEND.sha));
+    world.to(1_010);
+    assert!(world.sent("b").contains(script::EXTEND.sha));
+    world.receive("b", &World::ask("a"));
+    assert!(world.sent("a").contains(script::EXTEND.sha));
+}
+
+/// After a forced failover, the old primary may go on answering, without its replicas.
+#[test]
+fn too_few_replicas_make_the_client_ask_for_the_map() {
+    let mut world = World::halves_with(Replication::new(1), ":0\r\n");
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &format!("{DONE}:0\r\n"));
+    world.sent("b");
+    world.receive("b", ":1\r\n");
+    world.to(2_000);
+    assert!(world.asker().is_some());
 }
 
 #[test]
