@@ -78,8 +78,8 @@ pub const ALL: &[Fault] = &[
     Fault {
         name: "a lost round is released only on nodes that confirmed the grant",
         file: "core/src/lock/round.rs",
-        old: "self.asked.difference(self.contended.difference(taken))",
-        new: "self.granted.union(taken)",
+        old: "self.asked.difference(without)",
+        new: "self.granted.union(taken).difference(without)",
         noticed: &[
             ("acquire-reply-lost", "I14, no keys are left"),
             ("asymmetric-partition", "I14, no keys are left"),
