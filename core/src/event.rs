@@ -196,7 +196,8 @@ pub enum Verdict<T> {
     /// The lock was lost before the nodes executed this release. Another client may have got it before your work under the lock
     /// ended. This is also the verdict if the lease has ended while the release was delayed or refused.
     ExpiredEarlier,
-    /// A quorum of nodes may still have our key, or their replicas may lack the mark of a job. The release goes on in the background.
+    /// A quorum of nodes may still have our key, or the mark of a job may be missing: on their replicas, or on these nodes until
+    /// it has ended. The release goes on in the background.
     Unverified {
         /// When the last lease ends on all nodes.
         until: T,

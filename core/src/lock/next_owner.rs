@@ -157,12 +157,16 @@ impl NextOwner {
         }
     }
 
-    /// The nodes whose replicas still have to confirm the mark.
-    pub(super) fn unreplicated(&self, now: Instant) -> NodeSet {
+    /// Those of `targets` on which the caller can't count for the mark: their replicas have not confirmed it. After the end of the
+    /// mark, also those that have not confirmed it themselves, because the caller can't read it back any more.
+    pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now) {
             self.unreplicated
-        } else {
+        } else if self.shortest.is_zero() {
+            // this is no mark, or one of no length
             NodeSet::EMPTY
+        } else {
+            self.unreplicated.union(targets.difference(self.given))
         }
     }
 

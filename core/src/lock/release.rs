@@ -212,12 +212,12 @@ impl PendingRelease {
         mut reply: ReleaseReply,
     ) {
         if let Some(next) = &mut self.next_owner {
+            if next.on_reply(now, node, reply) {
+                self.pause(node, now);
+            }
             if self.in_doubt.contains(node) {
                 // our earlier attempt may already have given the key to the next owner
                 reply = ReleaseReply::Released;
-            }
-            if next.on_reply(now, node, reply) {
-                self.pause(node, now);
             }
         }
         self.count(node, reply);
@@ -508,15 +508,15 @@ impl PendingRelease {
         let had_key = self.targets.difference(lost_before);
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let next = self.next_owner.as_ref();
-        let unreplicated = next.map_or(NodeSet::EMPTY, |it| it.unreplicated(now));
-        let lacks_replicas = unreplicated.len() >= self.needed;
-        let doubtful = if lacks_replicas && !had_lost {
-            unreplicated
+        let without_mark = next.map_or(NodeSet::EMPTY, |it| it.unconfirmed(now, self.targets));
+        let lacks_mark = without_mark.len() >= self.needed;
+        let doubtful = if lacks_mark && !had_lost {
+            without_mark
         } else {
             NodeSet::EMPTY
         };
         let report = self.report(doubtful);
-        let is_free = report.unknown.len() < self.needed && !lacks_replicas;
+        let is_free = report.unknown.len() < self.needed && !lacks_mark;
         let is_certain = had_lost || had_key.difference(report.unknown).len() >= self.needed;
         if is_waiting && !(is_free && is_certain) {
             return None;
@@ -682,7 +682,7 @@ mod tests {
             let expected = if known.is_empty() { known } else { after };
             assert_eq!((release.held, release.in_doubt), (expected, expected));
             let mark = release.next_owner.unwrap();
-            assert_eq!(mark.unreplicated(Instant::ORIGIN), expected);
+            assert_eq!(mark.unconfirmed(Instant::ORIGIN, NodeSet::EMPTY), expected);
             assert_eq!((release.targets, release.unsent), (after, after));
         }
     }

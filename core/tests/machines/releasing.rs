@@ -644,6 +644,48 @@ fn marks_that_one_node_refuses_leave_room_for_new_locks() {
 }
 
 /// Node 2 is down, or refuses each command. Later it gets the marks that the client has kept.
+/// Node 1 is silent, and node 2 is full. The report is due when the mark ends, so the caller can't read the mark back.
+#[test]
+fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
+    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
+    for (is_full, is_verified) in [(true, false), (false, true)] {
+        let mut config = config(3);
+        config.timing.release_timeout = millis(100);
+        let mut world = World::with(&config);
+        let lock = world.hold();
+        world.set.finish(world.now, lock, millis(500)).unwrap();
+        let mark = world.command(Operation::HandOver);
+        world.answer(0, &mark, both(Said::Done, Said::Done));
+        if is_full {
+            world.answer(2, &mark, failed("OOM command not allowed"));
+            world.run_to(400);
+            let release = world.command(Operation::Release);
+            world.answer(2, &release, Said::Missing);
+        } else {
+            world.answer(2, &mark, both(Said::Missing, Said::Done));
+        }
+        world.run_to(500);
+        let verdict = released(world.event()).verdict;
+        assert_eq!(verdict == Verdict::Verified, is_verified, "{verdict:?}");
+    }
+}
+
+/// The script grants a mark that is already there. So this answer shows that the first attempt has not left one.
+#[test]
+fn a_node_with_the_key_of_a_waiter_gets_the_mark_again_after_a_lost_answer() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    world.down(2);
+    world.answer(2, &mark, Said::ConnectionLost);
+    world.ready(2);
+    let again = world.command(Operation::HandOver);
+    let refusal = Said::HandedOver(Box::new((held(TTL), held(TTL))));
+    world.answer(2, &again, refusal);
+    world.run_to(400);
+    assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
+}
+
 #[test]
 fn closing_names_a_node_whose_marks_were_dropped() {
     for is_down in [false, true] {

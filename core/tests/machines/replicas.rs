@@ -628,6 +628,10 @@ fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
             world.answer(0, &release, held(TTL));
         } else {
             world.answer(0, &again, both(held(TTL), Said::DeadlinePassed));
+            // the other owner may be a waiter, so the client tries again until the report is due
+            world.run_to(400);
+            world.command(Operation::HandOver);
+            world.run_to(TTL);
         }
         assert_unverified(&mut world, &[0]);
     }

@@ -1517,6 +1517,20 @@ fn a_host_whose_first_try_outlasts_the_mark_does_not_run_the_job() {
     }
 }
 
+/// The connection breaks at the end of the job. It is back after the end of the mark, but before the report of the release is due.
+#[test]
+fn a_job_is_not_done_if_an_outage_has_outlasted_its_mark() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    let network = world.clone();
+    let run = world.run(client.job("job").every(SECOND).run(async move {
+        network.refuse(0, SECOND);
+        network.cut(0);
+        Ok::<_, ()>(())
+    }));
+    assert_eq!(run, Ok(JobRun::DoneUnmarked(())));
+}
+
 /// The first try has found the node in quarantine, but that was not why the host could not look for the mark.
 #[test]
 fn a_host_in_doubt_names_the_outage_that_has_hidden_the_mark() {
