@@ -111,6 +111,8 @@ struct NodeEntry {
     unconfirmed_until: Instant,
     /// When the last working connection ended; `None` if there was none.
     ended: Option<Instant>,
+    /// Earlier incarnations whose votes may still count, and when their last connections ended.
+    former: Vec<(RunId, Instant)>,
     /// The incarnation of the server, to which the following fields belong.
     incarnation: Option<RunId>,
     clock: Option<ServerClock>,
@@ -139,6 +141,7 @@ impl NodeEntry {
             message_due: Instant::NEVER,
             unconfirmed_until: Instant::ORIGIN,
             ended: None,
+            former: Vec::new(),
             incarnation: None,
             clock: None,
             read_clock_at: Instant::ORIGIN,
@@ -451,27 +454,45 @@ impl Nodes {
     ) -> Option<Problem> {
         let run_id = info.run_id.filter(|_| !self.connected.contains(node))?;
         let is_recent = |ended| ended + config.max_ttl.as_duration() > now;
-        let has_voted = |it: &NodeEntry| it.info.is_some() || it.ended.is_some_and(is_recent);
+        let is_connected = |it: &NodeEntry| it.info.is_some() && it.incarnation == Some(run_id);
+        let has_voted = |it: &NodeEntry| {
+            let mut ended = it
+                .former
+                .iter()
+                .copied()
+                .chain(it.incarnation.zip(it.ended));
+            is_connected(it) || ended.any(|(id, at)| id == run_id && is_recent(at))
+        };
         // `config.nodes` is empty in a cluster, where each key has only one voter
         let mut all = self.entries.iter().zip(&config.nodes).enumerate();
-        let (_, (same, other)) = all.find(|(index, (it, _))| {
-            *index != node.index() && it.incarnation == Some(run_id) && has_voted(it)
-        })?;
+        let (_, (same, other)) =
+            all.find(|(index, (it, _))| *index != node.index() && has_voted(it))?;
         let name = other.name.as_str().into();
-        Some(match same.info {
-            Some(_) => Problem::SameServer(name),
-            None => Problem::AddressChanged(name),
+        Some(if is_connected(same) {
+            Problem::SameServer(name)
+        } else {
+            Problem::AddressChanged(name)
         })
     }
 
-    /// Records the incarnation of a new connection. If the incarnation has changed, forgets the old one and returns when its last
-    /// connection ended.
-    fn begin_incarnation(&mut self, node: NodeId, incarnation: Option<RunId>) -> Option<Instant> {
+    /// Records the incarnation of a new connection. If the incarnation has changed, forgets the clock of the old one, and returns
+    /// when its last connection ended.
+    fn begin_incarnation(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        incarnation: Option<RunId>,
+    ) -> Option<Instant> {
         let entry = self.entries.get_mut(node.index())?;
         if incarnation.is_some() && entry.incarnation == incarnation {
             return None;
         }
         let ended = entry.incarnation.and(entry.ended);
+        entry.former.extend(entry.incarnation.zip(ended));
+        entry
+            .former
+            .retain(|(_, at)| *at + config.max_ttl.as_duration() > now);
         entry.incarnation = incarnation;
         entry.clock = None;
         entry.is_skewed = false;

@@ -60,7 +60,7 @@ impl Nodes {
         }
         let can_take = info.can_kill && info.can_raise_scores;
         put(&mut self.scriptless, node, is_scriptless && can_take);
-        let replaced = self.begin_incarnation(node, info.run_id);
+        let replaced = self.begin_incarnation(now, config, node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
             // clients may have used that server until now.
