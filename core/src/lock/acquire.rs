@@ -928,7 +928,7 @@ impl Acquisition {
             State::Acquiring(round)
                 if grants && round.group.voters.contains(node) && !round.asked.contains(node) =>
             {
-                if round.asked.is_empty() {
+                if round.asked.union(round.asked_again).is_empty() {
                     // no node has seen the token yet, and by now a clock is known
                     let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
                     let seen = self.history.as_ref().and_then(|it| it.counters.highest());

@@ -42,12 +42,14 @@ impl World {
 
     pub(crate) fn config(seeds: &[&str]) -> Config {
         let seeds = seeds.iter().map(|host| Endpoint::new(*host, 1));
-        Config::of_cluster(ClusterConfig::new(seeds), CLIENT_ID, 1)
+        Config {
+            restart_check: RestartCheck::Off,
+            fencing: Fencing::Off,
+            ..Config::of_cluster(ClusterConfig::new(seeds), CLIENT_ID, 1)
+        }
     }
 
-    pub(crate) fn with(mut config: Config, trial: &'static str) -> Self {
-        config.restart_check = RestartCheck::Off;
-        config.fencing = Fencing::Off;
+    pub(crate) fn with(config: Config, trial: &'static str) -> Self {
         let now = Instant::ORIGIN;
         let client = CoreClient::new(config, now).unwrap();
         Self {
