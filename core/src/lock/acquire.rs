@@ -916,9 +916,9 @@ impl Acquisition {
         }
     }
 
-    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If it goes into
-    /// quarantine, its grant no longer counts. If the lock waits because too few nodes could be reached, the next round starts as
-    /// soon as a quorum votes.
+    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If it stops, its
+    /// grant may no longer count. If the lock waits because too few nodes could be reached, the next round starts as soon as a
+    /// quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
@@ -941,14 +941,8 @@ impl Acquisition {
                 self.ask(cx, node.into(), false);
                 Next::Stay
             }
-            // The key of another owner may have expired early there. The node stays in `asked`, so it gets our release.
-            State::Acquiring(round)
-                if round.granted.contains(node)
-                    && matches!(
-                        cx.nodes.problem(node, cx.now),
-                        Some(Problem::Quarantined(_))
-                    ) =>
-            {
+            // The node stays in `asked`, so it gets our release.
+            State::Acquiring(round) if has_doubtful_grant(cx, round, node) => {
                 round.granted.remove(node);
                 round.count(node, Vote::Failed);
                 self.decide(cx)
@@ -976,6 +970,13 @@ impl Acquisition {
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }
+}
+
+/// Whether a node has granted the lock, but the key of another owner may have expired early there. That is so if the node has gone
+/// into quarantine since, or if it has disconnected before its clock was compared with a second one.
+fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
+    let is_unchecked = round.asked.len() == 1 && !cx.nodes.connected.contains(node);
+    round.granted.contains(node) && (is_unchecked || cx.nodes.is_distrusted(node))
 }
 
 /// Whether a round stays open although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are

@@ -34,6 +34,12 @@ impl Backlog {
         }
     }
 
+    /// The group for which a lock waits, if it waits.
+    pub(crate) fn group_of(&self, lock: usize) -> Option<Group> {
+        let mut queues = self.0.iter();
+        queues.find_map(|(group, queue)| queue.get(lock).map(|_| *group))
+    }
+
     /// Takes the first lock of a group that has capacity.
     pub(crate) fn next(&mut self, has_capacity: impl Fn(Group) -> bool) -> Option<usize> {
         self.0.retain(|(_, queue)| queue.next().is_some());

@@ -780,16 +780,20 @@ impl Lease {
         }
     }
 
-    /// The slots of a cluster have moved. If the last renewal has gone to a node that has lost the slot and does not answer, asks
-    /// the new node at once. A node that answers names the new one itself.
-    pub(crate) fn follow_slot(&mut self, cx: &Context) {
-        let Some(Renewal { group, outcome, .. }) = self.upkeep.renewal else {
-            return;
+    /// The slots of a cluster have moved. Asks the new node of the slot at once if the lease waits for the old one: for its capacity,
+    /// or for its answer while it is silent. A node that answers names the new one itself.
+    pub(crate) fn follow_slot(&mut self, cx: &mut Context) {
+        let group = cx.group(&self.keys, cx.nodes.connected);
+        let is_stuck = |it: Renewal| {
+            let is_wanted =
+                it.outcome == Decision::Pending || it.outcome == Decision::Lost && self.auto_extend;
+            is_wanted
+                && it.group != group
+                && it.group.voters.intersection(cx.nodes.responsive).is_empty()
         };
-        let is_wanted =
-            outcome == Decision::Pending || outcome == Decision::Lost && self.auto_extend;
-        let is_silent = group.voters.intersection(cx.nodes.responsive).is_empty();
-        if is_wanted && is_silent && group != cx.group(&self.keys, cx.nodes.connected) {
+        let waits_for = cx.renewals.waiting.group_of(self.id.index());
+        if waits_for.map_or(self.upkeep.renewal.is_some_and(is_stuck), |it| it != group) {
+            cx.renewals.waiting.forget(self.id.index());
             self.renew_at = cx.now;
         }
     }
@@ -818,7 +822,7 @@ impl Lease {
                 .timing
                 .retry
                 .pause(u32::MAX)
-                .min(longest_pause(ttl));
+                .min(longest_pause(cx, ttl));
             self.renew_at = self.renew_at.min(cx.now + pause);
         } else {
             self.settle_renewal(cx);
@@ -876,13 +880,16 @@ fn renew_at(lock: Id, started: Instant, ttl: Ttl, validity: Validity) -> Instant
 }
 
 /// The longest pause between two tries of a renewal of this length. It leaves time for several tries, whatever the settings are.
-fn longest_pause(ttl: Ttl) -> Duration {
-    (ttl.as_duration() / 4).max(Duration::from_millis(1))
+fn longest_pause(cx: &Context, ttl: Ttl) -> Duration {
+    let validity = ttl
+        .as_duration()
+        .saturating_sub(cx.config.drift.allowance(ttl));
+    (validity / 4).max(Duration::from_millis(1))
 }
 
 /// When to try a renewal of this length again, after about this `pause`.
 fn retry_at(cx: &mut Context, pause: Duration, ttl: Ttl) -> Instant {
-    cx.now + cx.random.jitter(pause.min(longest_pause(ttl)))
+    cx.now + cx.random.jitter(pause.min(longest_pause(cx, ttl)))
 }
 
 /// A part of `span`, which differs between locks. The parts of any number of locks are spread evenly. Source: the multiples of

@@ -8,8 +8,9 @@ use crate::cluster::slots::SlotMap;
 use crate::cluster::topology::Topology;
 use crate::event::Warning;
 use crate::lock::acquire::{Acquisition, Next};
+use crate::lock::lease::Lease;
 use crate::nodes::NodeState;
-use crate::nodes::id::NodeId;
+use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::nodes::server_info::ClockSample;
 use crate::owner::Owner;
@@ -35,20 +36,19 @@ impl Locks {
             return;
         }
         let before = self.cx.nodes.problem(node, now);
-        if let (NodeState::Stalled, Some(Problem::AddressChanged(_) | Problem::SameServer(_))) =
-            (&state, &before)
+        let is_cluster = self.cx.topology.is_cluster();
+        if matches!(state, NodeState::Stalled) && self.cx.nodes.info(node).is_none() && !is_cluster
         {
-            // a stalled node counts as connected, and this one must not vote
+            // a stalled node counts as connected, and this one may be the server of another node
             return;
         }
-        let is_cluster = self.cx.topology.is_cluster();
         if let NodeState::Ready(info) = &state
             && let Some(problem) = self.cx.nodes.second_vote(now, &self.cx.config, node, info)
         {
             state = NodeState::Down(problem);
         }
         let is_new = self.cx.nodes.set_state(now, node, state);
-        let mut warning = None;
+        let (mut warning, mut others) = (None, NodeSet::EMPTY);
         if is_new {
             let cx = &mut self.cx;
             let (changed, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
@@ -70,9 +70,7 @@ impl Locks {
                     self.acquiring(id, |lock, cx| lock.on_clocks_cleared(cx, cleared));
                 }
             }
-            for other in changed.difference(node.into()) {
-                self.on_node_change(other, None);
-            }
+            others = changed.difference(node.into());
             self.queues
                 .start_pushes(&mut self.table, &mut self.cx, node);
             warning = self.cx.nodes.warning(&self.cx.config, node);
@@ -86,6 +84,10 @@ impl Locks {
                 self.cx.send_releases_to(node);
             }
             self.on_node_change(node, warning);
+        }
+        // these come last, so that a round that loses their votes can already count on the new node
+        for other in others {
+            self.on_node_change(other, None);
         }
     }
 
@@ -187,7 +189,7 @@ impl Locks {
         self.cx.topology = Topology::Cluster(map);
         for id in self.table.entries.ids() {
             self.acquiring(id, Acquisition::follow_slot);
-            self.holding(id, |lease, cx| lease.follow_slot(cx));
+            self.holding(id, Lease::follow_slot);
         }
         self.cx.retarget_releases();
     }

@@ -1,11 +1,12 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
 use core::cell::Cell;
+use core::ops::Range;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, InspectFor, Keys, LockId, MAX_NODES, Owner, Problem,
-    Replication, Ttl, Wait,
+    AcquireRequest, ClientId, Detached, Event, Fencing, InspectFor, Keys, LockId, MAX_NODES, Owner,
+    Problem, Replication, Ttl, Wait,
     event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
@@ -84,29 +85,40 @@ fn a_redirect_is_followed_within_the_round_and_learned() {
 fn renewals_that_wait_for_a_node_follow_their_slot() {
     const LOCKS: usize = 3_500;
     let mut world = World::halves();
-    for number in 0..LOCKS {
+    hold_many(&mut world, LOCKS);
+    world.to(5_000);
+    world.sent("b");
+    world.receive("b", &World::moved("a"));
+    world.break_off("b");
+    let map = World::slots(&[(0, 16_383, "a")]);
+    assert_eq!(renewals_on_a(&mut world, 5_000..6_000, &map), LOCKS);
+}
+
+/// Takes this many locks in the slot of `foo`, on `b`.
+fn hold_many(world: &mut World, count: usize) {
+    for number in 0..count {
         let request = AcquireRequest::new(format!("{{foo}}{number}"), Ttl::from_millis(10_000));
         world.client.acquire(world.now, request).unwrap();
         world.sent("b");
         world.receive("b", DONE);
     }
     world.events();
-    world.to(5_000);
-    world.sent("b");
-    world.receive("b", &World::moved("a"));
-    world.break_off("b");
-    for millis in (5_000..6_000).step_by(50) {
+}
+
+/// Lets `a` answer everything during these milliseconds, with this map. Returns how many leases were renewed.
+fn renewals_on_a(world: &mut World, during: Range<u64>, map: &str) -> usize {
+    for millis in during.step_by(50) {
         world.to(millis);
         for command in commands(world.sent("a").as_bytes()) {
             match &*command[0] {
-                "CLUSTER" => world.receive("a", &World::slots(&[(0, 16_383, "a")])),
+                "CLUSTER" => world.receive("a", map),
                 "EVALSHA" => world.receive("a", DONE),
                 _ => world.receive("a", "*2\r\n$1\r\n0\r\n$1\r\n0\r\n"),
             }
         }
     }
     let is_renewal = |event: &Event| matches!(event, Event::Extended(_));
-    assert_eq!(world.events().into_iter().filter(is_renewal).count(), LOCKS);
+    world.events().into_iter().filter(is_renewal).count()
 }
 
 /// The cluster knows its nodes under other names, for example by their addresses.
@@ -1271,6 +1283,18 @@ fn a_renewal_leaves_a_frozen_node_that_has_lost_the_slot() {
     panic!("the renewal still waits for the frozen node");
 }
 
+/// The frozen node gets about 1,000 renewals, and the other leases wait for its answers.
+#[test]
+fn renewals_that_wait_for_a_frozen_node_follow_their_slot() {
+    const LOCKS: usize = 1_100;
+    let mut world = World::halves();
+    hold_many(&mut world, LOCKS);
+    world.to(5_000);
+    world.sent("b");
+    let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
+    assert_eq!(renewals_on_a(&mut world, 5_000..8_000, &map), LOCKS);
+}
+
 #[test]
 fn a_renewal_waits_only_briefly_for_a_new_node_to_connect() {
     let mut config = World::config(&["a"]);
@@ -1367,6 +1391,27 @@ fn a_node_that_was_asked_twice_gets_a_release_whatever_it_answers() {
         let sent = world.sent(last);
         assert!(sent.contains(script::RELEASE.sha), "{last} {code}");
     }
+}
+
+/// The key has moved to `c` with the counter of the first token. The fair script grants our own key without raising the counter.
+#[test]
+fn a_round_keeps_a_token_that_a_node_has_seen() {
+    let mut config = World::config(&["a"]);
+    config.fencing = Fencing::On;
+    let mut world = World::with(config, "").found();
+    world.acquire("foo", Wait::Try);
+    let first = world.sent("b");
+    want_map(&mut world);
+    tell(&mut world, 1_100, "c");
+    world.sent("b");
+    // `b` grants `foo` while it is no voter, and then `bar`
+    world.receive("b", &DONE.repeat(2));
+    tell(&mut world, 1_200, "b");
+    world.sent("b");
+    world.receive("b", &World::moved("c"));
+    world.connect("c");
+    let sent = world.sent("c");
+    assert!(sent.contains(&first), "{first:?} in {sent:?}");
 }
 
 /// The slot of `foo` has moved after the client has asked for the slot map.

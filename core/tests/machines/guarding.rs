@@ -609,19 +609,44 @@ fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
 /// The clock of the first node has jumped, so the key of the holder has expired there. A new client asks this node before it knows
 /// a second clock.
 #[test]
-fn a_grant_stops_counting_if_the_clock_of_its_node_turns_out_wrong() {
+fn a_grant_stops_counting_if_the_clock_of_its_node_may_be_wrong() {
+    let gone = NodeState::Down(Problem::Disconnected("gone".into()));
+    for state in [None, Some(NodeState::Stalled), Some(gone)] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        connect_ahead(&mut world, 0, HOUR_US, 9_999);
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.answer(0, &command, Said::Done);
+        if let Some(state) = state {
+            world.set.handle_node(world.now, node(0), state);
+        }
+        connect_ahead(&mut world, 1, 0, 9_999);
+        let command = world.command(Operation::Acquire);
+        world.answer(1, &command, Said::Done);
+        world.no_event();
+        connect_ahead(&mut world, 2, 0, 9_999);
+        let command = world.command(Operation::Acquire);
+        world.answer(2, &command, held(500));
+        assert!(world.command(Operation::Release).to.contains(node(1)));
+        failure(world.event());
+    }
+}
+
+/// The node that shows the wrong clock was down when the round began.
+#[test]
+fn a_round_that_loses_a_grant_still_asks_the_node_that_has_just_connected() {
     let mut world = guarded(3, RestartCheck::Uptime);
     connect_ahead(&mut world, 0, HOUR_US, 9_999);
+    world.down(1);
     world.acquire(Wait::Try);
     let command = world.command(Operation::Acquire);
     world.answer(0, &command, Said::Done);
-    for (index, said) in [(1, Said::Done), (2, held(500))] {
+    for index in [1, 2] {
         connect_ahead(&mut world, index, 0, 9_999);
         let command = world.command(Operation::Acquire);
-        world.answer(index, &command, said);
+        world.answer(index, &command, Said::Done);
     }
-    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
-    failure(world.event());
+    assert_eq!(acquired(world.event()).granted, nodes(&[1, 2]));
 }
 
 #[test]
@@ -640,17 +665,38 @@ fn the_quarantine_for_a_jump_before_the_connection_ends_too() {
 /// A program around `Locks` may keep the second connection to a server, and go on reporting its state.
 #[test]
 fn a_stall_does_not_let_a_server_vote_twice() {
-    let mut world = guarded(2, RestartCheck::Uptime);
     let ready = || NodeState::Ready(up(9_999));
-    world.set.handle_node(world.now, node(0), ready());
-    for state in [ready(), NodeState::Stalled, ready()] {
-        world.set.handle_node(world.now, node(1), state);
+    for first in [ready(), NodeState::Connecting] {
+        let mut world = guarded(2, RestartCheck::Uptime);
+        world.set.handle_node(world.now, node(0), ready());
+        for state in [first, NodeState::Stalled, ready()] {
+            world.set.handle_node(world.now, node(1), state);
+        }
+        let problem = world.set.problem(node(1));
+        assert!(
+            matches!(problem, Some(Problem::SameServer(_))),
+            "{problem:?}"
+        );
     }
-    let problem = world.set.problem(node(1));
-    assert!(
-        matches!(problem, Some(Problem::SameServer(_))),
-        "{problem:?}"
-    );
+}
+
+/// Two addresses were swapped, and the connection of the first node outlived that. Its vote may be in an open renewal.
+#[test]
+fn a_server_has_no_second_vote_after_its_first_node_has_found_another_server() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    let connect = |world: &mut World, index, server| {
+        let state = NodeState::Ready(facts_of(server));
+        world.set.handle_node(world.now, node(index), state);
+        world.set.problem(node(index))
+    };
+    for server in [b'a', b'b', b'c'] {
+        world.down(0);
+        assert_eq!(connect(&mut world, 0, server), None);
+    }
+    let changed = Some(Problem::AddressChanged("n0".into()));
+    assert_eq!(connect(&mut world, 1, b'a'), changed);
+    run_to(&mut world, 31_000);
+    assert_eq!(connect(&mut world, 1, b'a'), None);
 }
 
 /// The keys of the second node have expired early. They do not come back if a clock changes later.

@@ -1060,11 +1060,15 @@ fn a_renewal_that_has_won_does_not_wait_for_capacity_any_more() {
 
 #[test]
 fn a_large_drift_leaves_time_for_a_renewal() {
-    let mut config = config(1);
+    let mut config = config(3);
     config.drift.margin = millis(700);
     let mut world = World::with(&config);
     world.hold();
     world.run_to(200);
+    let renewal = world.command(Operation::Extend);
+    // and for a second try
+    world.answer(0, &renewal, failed("BUSY a script runs"));
+    world.run_to(230);
     world.command(Operation::Extend);
 }
 
