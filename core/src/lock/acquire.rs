@@ -972,11 +972,14 @@ impl Acquisition {
     }
 }
 
-/// Whether a node has granted the lock, but the key of another owner may have expired early there. That is so if the node has gone
-/// into quarantine since, or if it has disconnected before its clock was compared with a second one.
+/// Whether a node has granted the lock, but the key of another owner may have expired early there. That is so if the node has
+/// gone into quarantine since, or if it has disconnected and its clock may never have been compared with a second one.
 fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
-    let is_unchecked = round.asked.len() == 1 && !cx.nodes.connected.contains(node);
-    round.granted.contains(node) && (is_unchecked || cx.nodes.is_distrusted(node))
+    // the client compares the clocks of the nodes that are connected together
+    let is_unchecked = cx.nodes.connected.is_empty();
+    // with the strict restart check, the verdict on a node that has just connected is still to come
+    let is_distrusted = cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node);
+    round.granted.contains(node) && (is_unchecked || is_distrusted)
 }
 
 /// Whether a round stays open although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are

@@ -632,21 +632,55 @@ fn a_grant_stops_counting_if_the_clock_of_its_node_may_be_wrong() {
     }
 }
 
-/// The node that shows the wrong clock was down when the round began.
+/// Each node is alone while it is connected, so the client compares no clocks.
+#[test]
+fn the_grant_of_a_node_that_was_connected_alone_ends_with_its_connection() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    world.acquire(Wait::Try);
+    for (index, ahead, said) in [(0, 0, Said::ConnectionLost), (1, HOUR_US, Said::Done)] {
+        connect_ahead(&mut world, index, ahead, 9_999);
+        let command = world.command(Operation::Acquire);
+        world.answer(index, &command, said);
+        world.down(index);
+    }
+    failure(world.event());
+}
+
+/// The clock of node 0 has jumped back. Only the third clock shows that, and its node was down when the round began.
 #[test]
 fn a_round_that_loses_a_grant_still_asks_the_node_that_has_just_connected() {
     let mut world = guarded(3, RestartCheck::Uptime);
     connect_ahead(&mut world, 0, HOUR_US, 9_999);
+    connect_ahead(&mut world, 2, HOUR_US, 9_999);
     world.down(1);
+    world.set.handle_clock(world.now, node(0), clock(&world, 0));
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    world.answer(0, &first, Said::Done);
+    connect_ahead(&mut world, 1, HOUR_US, 9_999);
+    let second = world.command(Operation::Acquire);
+    world.answer(1, &second, Said::Done);
+    world.answer(2, &first, Said::Done);
+    assert_eq!(acquired(world.event()).granted, nodes(&[1, 2]));
+}
+
+#[test]
+fn a_grant_outlasts_a_new_connection_to_its_armed_node() {
+    let mut world = guarded(3, RestartCheck::Strict);
+    let connect = |world: &mut World, index| {
+        connect_ahead(world, index, 0, 9_999);
+        let arm = world.command(Operation::Arm);
+        world.answer(index, &arm, Said::Done);
+    };
+    connect(&mut world, 0);
+    connect(&mut world, 1);
     world.acquire(Wait::Try);
     let command = world.command(Operation::Acquire);
     world.answer(0, &command, Said::Done);
-    for index in [1, 2] {
-        connect_ahead(&mut world, index, 0, 9_999);
-        let command = world.command(Operation::Acquire);
-        world.answer(index, &command, Said::Done);
-    }
-    assert_eq!(acquired(world.event()).granted, nodes(&[1, 2]));
+    world.down(0);
+    connect(&mut world, 0);
+    world.answer(1, &command, Said::Done);
+    acquired(world.event());
 }
 
 #[test]
