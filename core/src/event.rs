@@ -196,8 +196,8 @@ pub enum Verdict<T> {
     /// The lock was lost before the nodes executed this release. Another client may have got it before your work under the lock
     /// ended. This is also the verdict if the lease has ended while the release was delayed or refused.
     ExpiredEarlier,
-    /// A quorum of nodes may still have our key, or the mark of a job may be missing: on their replicas, or on these nodes until
-    /// it has ended. The release goes on in the background.
+    /// A quorum of nodes may still have our key. Or too few have confirmed the mark of a job: it has too few replicas, or it ends
+    /// within a second. If nodes still need the release, it goes on in the background.
     Unverified {
         /// When the last lease ends on all nodes.
         until: T,
@@ -228,7 +228,7 @@ pub struct ReleaseReport {
     pub missing: NodeSet,
     /// Our key was deleted.
     pub released: NodeSet,
-    /// There was no answer yet, or an error, or too few replicas have the mark of a job.
+    /// There was no answer yet, or an error, or the node or its replicas have not confirmed the mark of a job.
     pub unknown: NodeSet,
 }
 

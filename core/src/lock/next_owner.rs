@@ -14,6 +14,9 @@ use crate::wire::reply::{AcquireReply, ReleaseReply};
 /// for the mark only once a second, or twice in the requested time. If they miss it, they run the job again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
+/// How long a caller may need to read a mark back from the nodes.
+const READ_BACK: Duration = Duration::from_secs(1);
+
 /// The owner to which a release gives the key, and how far the nodes have got with that.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct NextOwner {
@@ -157,10 +160,10 @@ impl NextOwner {
         }
     }
 
-    /// Those of `targets` on which the caller can't count for the mark: their replicas have not confirmed it. After the end of the
-    /// mark, also those that have not confirmed it themselves, because the caller can't read it back any more.
+    /// Those of `targets` whose replicas have not confirmed the mark. If it is too late for the caller to read the mark back,
+    /// also those that have not confirmed it themselves.
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
-        if self.is_valid_mark(now) {
+        if self.is_valid_mark(now + READ_BACK) {
             self.unreplicated
         } else if self.shortest.is_zero() {
             // this is no mark, or one of no length

@@ -643,17 +643,21 @@ fn marks_that_one_node_refuses_leave_room_for_new_locks() {
     }
 }
 
-/// Node 2 is down, or refuses each command. Later it gets the marks that the client has kept.
-/// Node 1 is silent, and node 2 is full. The report is due when the mark ends, so the caller can't read the mark back.
+/// Node 1 is silent, and node 2 is full. The report is due when the mark ends or just before, so the caller can't read the mark back.
 #[test]
 fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
     let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
-    for (is_full, is_verified) in [(true, false), (false, true)] {
+    for (span, is_full) in [
+        (500, true),
+        (500, false),
+        (TTL + 200, true),
+        (TTL + 200, false),
+    ] {
         let mut config = config(3);
         config.timing.release_timeout = millis(100);
         let mut world = World::with(&config);
         let lock = world.hold();
-        world.set.finish(world.now, lock, millis(500)).unwrap();
+        world.set.finish(world.now, lock, millis(span)).unwrap();
         let mark = world.command(Operation::HandOver);
         world.answer(0, &mark, both(Said::Done, Said::Done));
         if is_full {
@@ -664,9 +668,13 @@ fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
         } else {
             world.answer(2, &mark, both(Said::Missing, Said::Done));
         }
-        world.run_to(500);
+        world.run_to(TTL);
         let verdict = released(world.event()).verdict;
-        assert_eq!(verdict == Verdict::Verified, is_verified, "{verdict:?}");
+        assert_eq!(
+            verdict == Verdict::Verified,
+            !is_full,
+            "{span}: {verdict:?}"
+        );
     }
 }
 
@@ -686,6 +694,7 @@ fn a_node_with_the_key_of_a_waiter_gets_the_mark_again_after_a_lost_answer() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
 }
 
+/// Node 2 is down, or refuses each command. Later it gets the marks that the client has kept.
 #[test]
 fn closing_names_a_node_whose_marks_were_dropped() {
     for is_down in [false, true] {
