@@ -182,7 +182,11 @@ pub(crate) fn released(
         }
         Verdict::Unverified { until } => {
             let until = unix_millis(until.saturating_duration_since(Instant::now()));
-            let why = "too few nodes have confirmed it, and the lock may look held until then";
+            let why = if is_mark {
+                "too few nodes have confirmed the mark of the job"
+            } else {
+                "too few nodes have confirmed it, and the lock may look held until then"
+            };
             let words = format!("unverified until {}: {why}", utc(until));
             ("unverified", words, Some(until))
         }
@@ -210,8 +214,8 @@ fn answers_to(release: &Release, is_mark: bool, unconfirmed: &[String]) -> Vec<L
         let mut nodes = release.nodes();
         nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)
     };
-    let may_be_open =
-        matches!(release.verdict, Verdict::Unverified { .. }) && !unconfirmed.iter().all(was_asked);
+    let is_unverified = matches!(release.verdict, Verdict::Unverified { .. });
+    let may_be_open = is_unverified && !unconfirmed.iter().all(was_asked);
     let node = |(node, verdict): (&str, NodeVerdict)| {
         let has_confirmed = !may_be_open && !unconfirmed.iter().any(|name| name == node);
         let mut errors = release.errors.iter();
@@ -219,7 +223,7 @@ fn answers_to(release: &Release, is_mark: bool, unconfirmed: &[String]) -> Vec<L
         let error = error.map(|(_, error)| error.to_string());
         let verdict = match (verdict, has_confirmed) {
             // the answer came after that of a quorum, and the key is gone
-            (NodeVerdict::Unknown, true) => "confirmed".to_owned(),
+            (NodeVerdict::Unknown, true) if !(is_mark && is_unverified) => "confirmed".to_owned(),
             // the node has refused the mark, and has then only deleted the key
             (NodeVerdict::Missing | NodeVerdict::Released, false) if is_mark => {
                 NodeVerdict::Unknown.to_string()
