@@ -45,7 +45,7 @@ pub enum NodeState {
     /// The node accepts commands. The client ignores the information if the node is already connected.
     Ready(ServerInfo),
     /// The node is connected, but has not answered for too long. It gets no new acquisitions, but still gets releases, after the
-    /// acquires that they belong to.
+    /// acquires that they belong to. The client ignores this for a node that was not ready.
     Stalled,
 }
 
