@@ -25,9 +25,10 @@
 //! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not raised,
 //! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
-//! The script does two more things, which are not needed here. A script refuses to run after its deadline. `SET` needs no
-//! deadline, because the client uses it only where it can end its old connection with `CLIENT KILL`. And it reads the server's
-//! clock, by which leases end: here, the client reads the clock before it sends the commands.
+//! The script does two more things, which are not needed here:
+//! * It refuses to run after its deadline. The client sends `SET` only where it can end its old connection with `CLIENT KILL`, so
+//!   no old `SET` can run later.
+//! * It reads the server's clock, by which leases end. Here, the client reads the clock before it sends the commands.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -563,8 +563,8 @@ impl Lease {
             && let Some(owner) = &self.upkeep.detached
             && !cx.is_deleting(**owner, node)
         {
-            // Another client may still try to adopt the lock. It restores the detached owner's key after each lost round, and takes it
-            // again in the next one. So delete that key.
+            // Another client may still try to adopt the lock. It restores the detached owner's key after each lost round, and
+            // takes it again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
         if is_after_quorum && is_taken {
@@ -817,13 +817,9 @@ impl Lease {
         self.ask_to_renew(cx, fresh, false);
         if cx.nodes.awaited.contains(to.node) {
             // `on_voter_back` asks the node when it is connected; the timer ends this wait
-            let pause = cx
-                .config
-                .timing
-                .retry
-                .pause(u32::MAX)
-                .min(longest_pause(cx, ttl));
-            self.renew_at = self.renew_at.min(cx.now + pause);
+            let pause = cx.config.timing.retry.pause(u32::MAX);
+            let at = cx.now + pause.min(longest_pause(cx, ttl));
+            self.renew_at = self.renew_at.min(at);
         } else {
             self.settle_renewal(cx);
         }
@@ -881,9 +877,8 @@ fn renew_at(lock: Id, started: Instant, ttl: Ttl, validity: Validity) -> Instant
 
 /// The longest pause between two tries of a renewal of this length. It leaves time for several tries, whatever the settings are.
 fn longest_pause(cx: &Context, ttl: Ttl) -> Duration {
-    let validity = ttl
-        .as_duration()
-        .saturating_sub(cx.config.drift.allowance(ttl));
+    let allowance = cx.config.drift.allowance(ttl);
+    let validity = ttl.as_duration().saturating_sub(allowance);
     (validity / 4).max(Duration::from_millis(1))
 }
 
