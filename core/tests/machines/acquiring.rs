@@ -909,7 +909,7 @@ fn a_waiter_that_finds_a_deleted_key_waits_for_a_late_node() {
             world.answer(2, &command, Said::Done);
         }
         pass(&mut world, 400);
-        // a round that has won keeps its votes by a handover
+        // a round that has won keeps its grants by a handover
         world.command(if is_frozen {
             Operation::Release
         } else {

@@ -454,17 +454,17 @@ fn holding_latches() -> (World, LockId) {
 }
 
 #[test]
-fn the_oldest_sleeper_that_is_left_gets_the_latch() {
+fn the_oldest_latch_waiter_that_is_left_gets_the_latch() {
     let (mut world, holder) = holding_latches();
-    let sleepers = [["a", "c"], ["b", "d"], ["a", "d"]].map(|keys| {
+    let waiters = [["a", "c"], ["b", "d"], ["a", "d"]].map(|keys| {
         world.now += millis(1);
         world.acquire_all(&keys, Wait::Forever)
     });
-    world.set.cancel(world.now, sleepers[0]);
+    world.set.cancel(world.now, waiters[0]);
     assert!(!asks_by(&mut world, 10));
     world.set.detach(world.now, holder).unwrap();
     assert_eq!(*grant_next(&mut world), ["b", "d"]);
-    world.set.cancel(world.now, sleepers[1]);
+    world.set.cancel(world.now, waiters[1]);
     assert_eq!(*grant_next(&mut world), ["a", "d"]);
 }
 
@@ -479,7 +479,7 @@ fn a_lost_lock_gives_its_latches_up() {
 }
 
 #[test]
-fn a_sleeper_reports_the_holder_at_its_deadline() {
+fn a_latch_waiter_reports_the_holder_at_its_deadline() {
     let (mut world, _) = holding_latches();
     // the second one waits in the queue behind the first one
     for deadline in [20, 10] {
@@ -493,9 +493,9 @@ fn a_sleeper_reports_the_holder_at_its_deadline() {
     }
 }
 
-/// The round of the sleeper was lost long ago, to an owner that has gone or to an outage that has ended.
+/// The round of the latch waiter was lost long ago, to an owner that has gone or to an outage that has ended.
 #[test]
-fn a_sleeper_reports_the_holder_and_not_its_own_last_round() {
+fn a_latch_waiter_reports_the_holder_and_not_its_own_last_round() {
     for others in [held(5), Said::ConnectionLost] {
         let mut world = World::new(3);
         world.acquire_all(&["a", "c"], Wait::Until(at(300)));
@@ -548,9 +548,9 @@ fn waiters_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
     );
 }
 
-/// If the sleepers of several clients asked one after the other without a pause, they would split the vote again and again.
+/// If the latch waiters of several clients asked one after the other without a pause, they would split the vote again and again.
 #[test]
-fn after_a_round_that_a_rival_has_won_the_next_sleeper_pauses() {
+fn after_a_round_that_a_rival_has_won_the_next_latch_waiter_pauses() {
     for (left, pauses) in [(TTL, true), (TTL / 2, false)] {
         let mut world = World::new(1);
         world.acquire_all(BOTH, Wait::Until(at(3)));
@@ -568,7 +568,7 @@ fn after_a_round_that_a_rival_has_won_the_next_sleeper_pauses() {
 }
 
 #[test]
-fn closing_fails_thousands_of_sleepers_without_a_round() {
+fn closing_fails_thousands_of_latch_waiters_without_a_round() {
     let (mut world, _) = holding_latches();
     for count in 0..5_000 {
         let keys = Keys::new(["a".to_owned(), format!("c{count}")]).unwrap();
@@ -698,10 +698,10 @@ fn refuse_all(world: &mut World, counted: Operation) -> usize {
     commands.take(1_000).filter(|it| *it == counted).count()
 }
 
-/// Otherwise each release of a key would visit all its sleepers, and 16,000 of them would cost 10 ms for each grant.
+/// Otherwise each release of a key would visit all its latch waiters, and 16,000 of them would cost 10 ms for each grant.
 #[test]
-fn a_crowd_of_sleepers_gets_no_more_messages_until_they_have_lost_another_round() {
-    for (sleepers, keys_given_up) in [(64, 0), (65, 66)] {
+fn many_latch_waiters_get_no_more_messages_until_they_have_lost_another_round() {
+    for (waiters, keys_given_up) in [(64, 0), (65, 66)] {
         let mut world = listening_world(1, 1_024);
         let wait_for = |world: &mut World, other: String| {
             let keys = Keys::new(["a".to_owned(), other]).unwrap();
@@ -711,7 +711,7 @@ fn a_crowd_of_sleepers_gets_no_more_messages_until_they_have_lost_another_round(
             };
             world.set.acquire(world.now, request).unwrap()
         };
-        for number in 0..sleepers {
+        for number in 0..waiters {
             wait_for(&mut world, format!("own {number}"));
             assert_eq!(refuse_all(&mut world, Operation::Acquire), 2);
         }

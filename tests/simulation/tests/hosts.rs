@@ -890,7 +890,7 @@ fn longest_stall(seed: u64) -> Duration {
     stalls.max().unwrap()
 }
 
-/// The mean is about 28 ms. If sleepers do not pause for rivals, it is over 60 ms, and a rare stall takes seconds.
+/// The mean is about 28 ms. If latch waiters do not pause for rivals, it is over 60 ms, and a rare stall takes seconds.
 #[test]
 fn clients_that_want_several_keys_end_their_split_votes_soon() {
     let mean = (0..60).map(longest_stall).sum::<Duration>() / 60;

@@ -95,7 +95,7 @@ fn i18_queues_of_waiters_change_nothing_but_the_order() {
         ("nodes that lost keys", sum.amnesia),
     ];
     assert_seen(&seen, 1);
-    // If nodes lose a key, a waiter that has won keeps its votes by handovers. So this check needs runs without faults. It also
+    // If nodes lose a key, a waiter that has won keeps its grants by handovers. So this check needs runs without faults. It also
     // needs runs without slow messages, after which a key that has expired can look deleted.
     let calm = sweep(seeds(500_000, SEEDS / 2), |seed| {
         let mut plan = Profile::Fair.plan(seed);
