@@ -13,8 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select};
 use quorlock_core::event::{Acquired, NodeVerdict, ReleaseReport, Verdict};
 use quorlock_core::{
-    Config, FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError,
-    UnknownLock,
+    FencingToken, Keys, LockId, NodeId, NodeSet, Owner, ServerError, Ttl, TtlError, UnknownLock,
 };
 use tracing::field::display;
 
@@ -129,8 +128,7 @@ impl Guard {
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
             // the client's task has ended and reports nothing any more; a node may have renewed the lease just before that
-            let longest_lease = |config: &Config| config.drift.longest(config.max_ttl);
-            let until = client.runtime.now() + longest_lease(client.lock().core.config());
+            let until = client.runtime.now() + client.drift.longest(client.max_ttl);
             return Release::unknown(until, closed, client.names());
         };
         self.is_released = true;

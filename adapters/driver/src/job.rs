@@ -343,7 +343,7 @@ impl Job {
 
     /// The earliest end of marks that last for `left` from `asked` on. The server's clock may be faster than ours.
     fn marks_end(&self, asked: Instant, left: Duration) -> Instant {
-        let drift = self.request.handle.state.lock().core.config().drift;
+        let drift = self.request.handle.state.drift;
         asked + left.saturating_sub(drift.over(left).max(left / 16))
     }
 

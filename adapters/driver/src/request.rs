@@ -45,7 +45,7 @@ pub struct Request {
 impl Request {
     pub(crate) fn new(handle: Arc<Handle>, keys: Result<Keys, KeysError>) -> Self {
         Self {
-            ttl: DEFAULT_TTL.min(handle.state.max_ttl),
+            ttl: DEFAULT_TTL.min(handle.state.max_ttl.as_duration()),
             handle,
             keys,
             auto_extend: true,

@@ -16,8 +16,8 @@ use std::time::Instant as Monotonic;
 use bytes::Bytes;
 use quorlock_core::event::{Closed, Inspected};
 use quorlock_core::{
-    AcquireRequest, ClientId, CoreClient, Event, ExtendRequestError, InspectFor, Instant, Keys,
-    LockId, NodeSet, RequestError, Ttl, UnknownLock,
+    AcquireRequest, ClientId, CoreClient, Drift, Event, ExtendRequestError, InspectFor, Instant,
+    Keys, LockId, NodeSet, RequestError, Ttl, UnknownLock,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -93,7 +93,8 @@ pub(crate) struct ClientState {
     pub(crate) relay: Relay,
     /// How long before the end of validity a holder is told that its lock is lost.
     pub(crate) lost_notice: Duration,
-    pub(crate) max_ttl: Duration,
+    pub(crate) max_ttl: Ttl,
+    pub(crate) drift: Drift,
     pub(crate) changes: Watched<ClientChanges>,
     /// In the order of the core's nodes.
     connections: Mutex<Vec<Transport>>,
@@ -151,7 +152,8 @@ impl ClientState {
             relay: Relay::default(),
             names: Mutex::new(names_of(&core)),
             lost_notice: config.timing.lost_notice,
-            max_ttl: config.max_ttl.as_duration(),
+            max_ttl: config.max_ttl,
+            drift: config.drift,
             changes: Watched::default(),
             connections: Mutex::new(connections),
             shared: Mutex::new(Shared {
