@@ -96,12 +96,8 @@ impl Acquisition {
                 .of(node)
                 .filter(|it| matches!(it.problem, Problem::Server(_)));
             let earlier = || {
-                Some(
-                    error
-                        .or_else(|| history.unavailable.of(node))?
-                        .problem
-                        .clone(),
-                )
+                let refusal = error.or_else(|| history.unavailable.of(node))?;
+                Some(refusal.problem.clone())
             };
             let problem = self.problem_in(cx, round, node).or_else(earlier);
             Some((node, problem?))

@@ -224,11 +224,8 @@ impl Acquisition {
         let got_votes = !round.granted.union(history.granted_lately).is_empty();
         let may_wake_others = self.request.keys.are_several() && got_votes;
         if may_wake_others && self.attempt > ROUNDS_WITHOUT_PAUSE && !self.has_met_rival() {
-            round.started
-                + cx.config
-                    .timing
-                    .retry
-                    .pause(self.attempt - ROUNDS_WITHOUT_PAUSE)
+            let retry = cx.config.timing.retry;
+            round.started + retry.pause(self.attempt - ROUNDS_WITHOUT_PAUSE)
         } else {
             Instant::ORIGIN
         }
