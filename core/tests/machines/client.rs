@@ -736,16 +736,20 @@ fn a_failed_write_that_is_not_reported_does_not_keep_the_client_busy() {
     );
 }
 
-#[test]
-fn credentials_that_change_during_a_handshake_are_used_after_it() {
-    let mut wire = Wire::new(with_password(None));
-    wire.connect();
-    assert!(wire.sent().contains("secret"));
+fn set_fresh_password(wire: &mut Wire) {
     let new = Credentials {
         username: None,
         password: "fresh".into(),
     };
     wire.client.set_credentials(wire.now, node(0), new);
+}
+
+#[test]
+fn credentials_that_change_during_a_handshake_are_used_after_it() {
+    let mut wire = Wire::new(with_password(None));
+    wire.connect();
+    assert!(wire.sent().contains("secret"));
+    set_fresh_password(&mut wire);
     wire.receive(HELLO);
     wire.receive("+OK\r\n");
     wire.receive(&info(RUN));
@@ -763,11 +767,7 @@ fn new_credentials_end_the_refusal_of_the_old_ones() {
     wire.connect();
     wire.receive("-WRONGPASS invalid username-password pair\r\n");
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-    let new = Credentials {
-        username: None,
-        password: "fresh".into(),
-    };
-    wire.client.set_credentials(wire.now, node(0), new);
+    set_fresh_password(&mut wire);
     wire.acquire();
     let events = wire.events();
     let failed = |event: &_| matches!(event, Event::AcquireFailed(_));
@@ -786,23 +786,19 @@ fn the_refusal_of_old_credentials_fails_no_waiter_if_new_ones_are_untried() {
     wire.acquire();
     wire.connect();
     assert!(wire.sent().contains("secret"));
-    let new = Credentials {
-        username: None,
-        password: "fresh".into(),
-    };
-    wire.client.set_credentials(wire.now, node(0), new);
-    for (password, fails) in [("secret", false), ("fresh", true)] {
-        if fails {
-            assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-            wire.to(wire.now + millis(200));
-            wire.connect();
-            assert!(wire.sent().contains(password));
-        }
+    set_fresh_password(&mut wire);
+    let refusal_fails_waiter = |wire: &mut Wire| {
         wire.receive("-WRONGPASS invalid username-password pair\r\n");
         wire.to(wire.now);
         let failed = |event: &_| matches!(event, Event::AcquireFailed(_));
-        assert_eq!(wire.events().iter().any(failed), fails, "{password}");
-    }
+        wire.events().iter().any(failed)
+    };
+    assert!(!refusal_fails_waiter(&mut wire));
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+    wire.to(wire.now + millis(200));
+    wire.connect();
+    assert!(wire.sent().contains("fresh"));
+    assert!(refusal_fails_waiter(&mut wire));
 }
 
 #[test]

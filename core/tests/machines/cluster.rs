@@ -1210,23 +1210,28 @@ fn a_lock_is_seldom_renewed_without_its_primary_and_soon_after_a_failover() {
     panic!("not renewed, after {failures} failures");
 }
 
+/// Asks `b` for `foo`, and gets it from `a`, which a new map has named. `b` has not answered yet.
+fn hold_after_move(world: &mut World) -> LockId {
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    want_map(world);
+    tell(world, 1_100, "a");
+    world.sent("a");
+    world.receive("a", DONE);
+    lock
+}
+
 /// `b` did not have the key, because the slot was on `a`.
 #[test]
 fn a_lock_is_held_although_its_slot_comes_back() {
     let mut world = World::halves();
-    let lock = world.acquire("foo", Wait::Try);
-    world.sent("b");
-    want_map(&mut world);
-    tell(&mut world, 1_100, "a");
-    world.sent("a");
-    world.receive("a", DONE);
+    let lock = hold_after_move(&mut world);
     // and it owns the slot of `bar`
     world.receive("b", &(World::moved("a") + DONE));
     tell(&mut world, 1_200, "b");
     world.sent("b");
-    let ttl = Ttl::new(millis(10_000)).unwrap();
     world.events();
-    world.client.extend(world.now, lock, ttl).unwrap();
+    renew(&mut world, lock);
     assert_eq!(world.events(), []);
     assert!(world.sent("b").contains(script::EXTEND.sha));
 }
@@ -1235,13 +1240,8 @@ fn a_lock_is_held_although_its_slot_comes_back() {
 #[test]
 fn a_late_redirect_of_the_acquire_does_not_end_the_lock() {
     let mut world = World::halves();
-    let lock = world.acquire("foo", Wait::Try);
-    world.sent("b");
-    want_map(&mut world);
-    tell(&mut world, 1_100, "a");
-    world.sent("a");
-    world.receive("a", DONE);
-    renew(&mut world, lock, 10_000);
+    let lock = hold_after_move(&mut world);
+    renew(&mut world, lock);
     world.sent("a");
     world.receive("b", &(World::moved("a") + DONE));
     world.events();
@@ -1258,8 +1258,8 @@ fn hold(world: &mut World) -> LockId {
     lock
 }
 
-fn renew(world: &mut World, lock: LockId, ttl: u32) {
-    let ttl = Ttl::from_millis(ttl);
+fn renew(world: &mut World, lock: LockId) {
+    let ttl = Ttl::from_millis(10_000);
     world.client.extend(world.now, lock, ttl).unwrap();
 }
 
@@ -1268,7 +1268,7 @@ fn renew(world: &mut World, lock: LockId, ttl: u32) {
 fn a_renewal_leaves_a_frozen_node_that_has_lost_the_slot() {
     let mut world = World::halves();
     let lock = hold(&mut world);
-    renew(&mut world, lock, 10_000);
+    renew(&mut world, lock);
     assert!(world.sent("b").contains(script::EXTEND.sha));
     let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
     for millis in (1_000..3_500).step_by(100) {
@@ -1301,7 +1301,7 @@ fn a_renewal_waits_only_briefly_for_a_new_node_to_connect() {
     config.timing.retry.longest = millis(60_000);
     let mut world = World::with(config, "").found();
     let lock = hold(&mut world);
-    renew(&mut world, lock, 10_000);
+    renew(&mut world, lock);
     world.sent("b");
     world.receive("b", &World::ask("c"));
     world.to(3_600);
@@ -1316,7 +1316,7 @@ fn the_next_try_of_a_renewal_follows_redirects_again() {
     let lock = world.client.acquire(world.now, request).unwrap();
     world.sent("b");
     world.receive("b", DONE);
-    renew(&mut world, lock, 10_000);
+    renew(&mut world, lock);
     let mut last = "b";
     for to in ["c", "a", "b", "a", "b"] {
         world.sent(last);

@@ -268,19 +268,21 @@ fn facts_of(server: u8) -> ServerInfo {
     }
 }
 
+/// Connects a node to this server. Returns why the node does not vote.
+fn connect_to(world: &mut World, index: usize, server: u8) -> Option<Problem> {
+    let state = NodeState::Ready(facts_of(server));
+    world.set.handle_node(world.now, node(index), state);
+    world.set.problem(node(index))
+}
+
 #[test]
 fn a_server_with_several_names_has_one_vote() {
     for guard in [RestartCheck::Off, RestartCheck::Uptime] {
         let mut world = guarded(3, guard);
-        let connect = |world: &mut World, index, server| {
-            let state = NodeState::Ready(facts_of(server));
-            world.set.handle_node(world.now, node(index), state);
-            world.set.problem(node(index))
-        };
         let same = |name: &str| Some(Problem::SameServer(name.into()));
-        assert_eq!(connect(&mut world, 0, b'a'), None);
-        assert_eq!(connect(&mut world, 1, b'a'), same("n0"));
-        assert_eq!(connect(&mut world, 2, b'c'), None);
+        assert_eq!(connect_to(&mut world, 0, b'a'), None);
+        assert_eq!(connect_to(&mut world, 1, b'a'), same("n0"));
+        assert_eq!(connect_to(&mut world, 2, b'c'), None);
         world.acquire(Wait::Try);
         let acquire = world.command(Operation::Acquire);
         assert_eq!(acquire.to, nodes(&[0, 2]));
@@ -291,14 +293,14 @@ fn a_server_with_several_names_has_one_vote() {
         // its vote under the first name may still count
         world.down(0);
         let changed = Some(Problem::AddressChanged("n0".into()));
-        assert_eq!(connect(&mut world, 1, b'a'), changed);
-        assert_eq!(connect(&mut world, 1, b'b'), None, "another server");
+        assert_eq!(connect_to(&mut world, 1, b'a'), changed);
+        assert_eq!(connect_to(&mut world, 1, b'b'), None, "another server");
         assert_eq!(
-            connect(&mut world, 0, b'b'),
+            connect_to(&mut world, 0, b'b'),
             same("n1"),
             "the address has moved"
         );
-        assert_eq!(connect(&mut world, 0, b'a'), None, "and is back");
+        assert_eq!(connect_to(&mut world, 0, b'a'), None, "and is back");
     }
 }
 
@@ -718,19 +720,14 @@ fn a_stall_does_not_let_a_server_vote_twice() {
 #[test]
 fn a_server_has_no_second_vote_after_its_first_node_has_found_another_server() {
     let mut world = guarded(3, RestartCheck::Uptime);
-    let connect = |world: &mut World, index, server| {
-        let state = NodeState::Ready(facts_of(server));
-        world.set.handle_node(world.now, node(index), state);
-        world.set.problem(node(index))
-    };
     for server in [b'a', b'b', b'c'] {
         world.down(0);
-        assert_eq!(connect(&mut world, 0, server), None);
+        assert_eq!(connect_to(&mut world, 0, server), None);
     }
     let changed = Some(Problem::AddressChanged("n0".into()));
-    assert_eq!(connect(&mut world, 1, b'a'), changed);
+    assert_eq!(connect_to(&mut world, 1, b'a'), changed);
     run_to(&mut world, 31_000);
-    assert_eq!(connect(&mut world, 1, b'a'), None);
+    assert_eq!(connect_to(&mut world, 1, b'a'), None);
 }
 
 /// The keys of the second node have expired early. They do not come back if a clock changes later.

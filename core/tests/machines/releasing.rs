@@ -10,7 +10,7 @@ use quorlock_core::{
 
 use crate::support::told::{free, waiting};
 use crate::support::{
-    Command, EPOCH, Said, TTL, VALIDITY, World, acquired, at, clock, config, encoded, failed,
+    Command, EPOCH, Said, TTL, VALIDITY, World, acquired, at, both, clock, config, encoded, failed,
     failure, guarded, held, millis, node, nodes, released, run_to, up,
 };
 
@@ -646,7 +646,6 @@ fn marks_that_one_node_refuses_leave_room_for_new_locks() {
 /// Node 1 is silent, and node 2 is full. The report is due when the mark ends or just before, so the caller can't read the mark back.
 #[test]
 fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
-    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
     for (span, is_full) in [
         (500, true),
         (500, false),
@@ -688,8 +687,7 @@ fn a_node_with_the_key_of_a_waiter_gets_the_mark_again_after_a_lost_answer() {
     world.answer(2, &mark, Said::ConnectionLost);
     world.ready(2);
     let again = world.command(Operation::HandOver);
-    let refusal = Said::HandedOver(Box::new((held(TTL), held(TTL))));
-    world.answer(2, &again, refusal);
+    world.answer(2, &again, both(held(TTL), held(TTL)));
     world.run_to(400);
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
 }
@@ -822,10 +820,6 @@ fn a_mark_that_is_repeated_is_not_taken_for_another_owner() {
 }
 
 // --- Handovers ---
-
-fn both(released: Said, acquired: Said) -> Said {
-    Said::HandedOver(Box::new((released, acquired)))
-}
 
 /// A client holds a lock on `count` nodes, and another waiter of the same client wants it.
 fn queued(count: usize) -> (World, LockId, LockId) {

@@ -14,7 +14,8 @@ use quorlock_resp::{Decoder, Value};
 use crate::support::cluster::DONE;
 use crate::support::wire::{HELLO, RUN, Wire, info};
 use crate::support::{
-    Said, TTL, World, acquired, at, config, failed, failure, held, millis, node, nodes, released,
+    Said, TTL, World, acquired, at, both, config, failed, failure, held, millis, node, nodes,
+    released,
 };
 
 const WAIT: &str = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$3\r\n200\r\n";
@@ -607,7 +608,6 @@ fn missing_replicas_are_not_reported_as_another_holder() {
 /// The node has the mark, or may have it. It answers the repeat without a write, so no replica confirms the mark.
 #[test]
 fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
-    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
     for (is_lost, is_error) in [(false, true), (false, false), (true, true), (true, false)] {
         let mut world = World::with(&replicated(1, Replication::new(1)));
         let lock = world.hold();
@@ -640,7 +640,6 @@ fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
 /// Node 2 has the key of a waiter. Its answer must not stand in for the replicas of node 1.
 #[test]
 fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
-    let both = |released, acquired| Said::HandedOver(Box::new((released, acquired)));
     let mut world = World::with(&replicated(3, Replication::new(1)));
     let lock = world.hold();
     let mark = world.finish(lock);

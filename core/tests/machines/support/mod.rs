@@ -205,6 +205,11 @@ pub(crate) fn held(left: u64) -> Said {
     Said::HeldByOther(Some(millis(left)))
 }
 
+/// The reply to a handover.
+pub(crate) fn both(released: Said, acquired: Said) -> Said {
+    Said::HandedOver(Box::new((released, acquired)))
+}
+
 pub(crate) fn failed(text: &str) -> Said {
     Said::Refused(ServerError::new(text.as_bytes()))
 }
