@@ -156,6 +156,11 @@ impl Scanner {
     pub(crate) fn advance(&mut self, input: &[u8]) -> Option<usize> {
         let mut whole = if self.fresh {
             self.begin();
+            if input.is_empty() {
+                // most read loops end with such a call, and the next frame should still take the fast path
+                (self.missing, self.received) = (1, 0);
+                return None;
+            }
             false
         } else {
             self.resume(input)?

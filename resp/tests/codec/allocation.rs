@@ -88,6 +88,21 @@ fn what_a_lock_client_reads_most_is_owned_without_allocations() {
     assert_eq!(allocations_of_frames("+OK\r\n$-1\r\n_\r\n:0\r\n:9\r\n"), 0);
 }
 
+/// A loop that reads from a socket ends each turn with a call that finds no bytes.
+#[test]
+fn a_call_without_bytes_does_not_make_the_next_frame_allocate() {
+    let (mut decoder, mut input) = (Decoder::default(), BytesMut::with_capacity(64));
+    assert!(decoder.decode_frame(&mut input).unwrap().is_none());
+    let cost = measure(|| {
+        for reply in ["+OK\r\n", ":1\r\n", "$-1\r\n", "_\r\n"] {
+            input.extend_from_slice(reply.as_bytes());
+            assert!(decoder.decode_frame(&mut input).unwrap().is_some());
+            assert!(decoder.decode_frame(&mut input).unwrap().is_none());
+        }
+    });
+    assert_eq!(cost.count_total, 0);
+}
+
 #[test]
 fn an_empty_array_is_owned_without_allocations() {
     assert_eq!(allocations_of_frames("*0\r\n*0\r\n*0\r\n"), 0);
