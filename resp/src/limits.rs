@@ -1,6 +1,7 @@
 //! The limits of the decoders.
 
 use crate::error::DecodeErrorKind;
+use crate::tape::TapeEntry;
 
 /// The limits of a [`Decoder`](crate::Decoder). If a frame exceeds one, the [`DecodeError`](crate::DecodeError) names the
 /// limit and the position. The decoder allocates nothing for elements that are only announced.
@@ -19,7 +20,7 @@ pub struct DecodeLimits {
     /// How deep arrays and maps may be nested. A plain string has depth 0, and an array of strings has depth 1.
     pub depth: usize,
     /// The number of elements in one frame, over all its arrays and maps. A map entry counts as two, and an attribute as one
-    /// more. At most `u32::MAX - 1`.
+    /// more. At most 2^31 - 1, or 2^26 - 1 on a 32-bit system.
     pub elements: usize,
     /// The length of a bulk string, bulk error or verbatim string. At most `u32::MAX`.
     pub bulk: usize,
@@ -52,11 +53,12 @@ impl DecodeLimits {
         }
     }
 
-    /// The limits, reduced to what 32-bit indices can express.
+    /// The limits, reduced to what a tape can hold. A tape doubles when it is full. It must then still have 32-bit indices, and fit
+    /// into one allocation.
     pub(crate) fn clamped(self) -> Self {
-        let widest = usize::try_from(u32::MAX).unwrap_or(usize::MAX);
+        let in_allocation = isize::MAX.unsigned_abs() / size_of::<TapeEntry>() / 2;
         Self {
-            elements: self.elements.min(widest - 1),
+            elements: self.elements.min(in_allocation).min((1 << 31) - 1),
             ..self
         }
     }
