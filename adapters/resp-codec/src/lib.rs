@@ -34,7 +34,7 @@ impl codec::Decoder for ClientCodec {
     type Error = io::Error;
 
     fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<Frame>> {
-        let frame = self.decoder.decode_frame(input).map_err(invalid)?;
+        let frame = split_off(input, |input| self.decoder.decode_frame(input))?;
         if frame.is_none() {
             // with enough room, a long string needs fewer reads
             input.reserve(self.decoder.needed());
@@ -88,7 +88,7 @@ impl codec::Decoder for ServerCodec {
     type Error = io::Error;
 
     fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<CommandFrame>> {
-        self.decoder.decode(input).map_err(invalid)
+        split_off(input, |input| self.decoder.decode(input))
     }
 }
 
@@ -122,7 +122,19 @@ impl codec::Encoder<BytesMut> for ServerCodec {
     }
 }
 
-/// `Framed` needs an `io::Error`. It contains the original error.
-fn invalid(error: DecodeError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
+/// After a frame of this many bytes, a connection gets a new read buffer.
+const HUGE: usize = 1 << 20;
+
+/// Lets `decode` take a frame from `input`. An error becomes the source of an `io::Error`, which `Framed` needs.
+fn split_off<T>(
+    input: &mut BytesMut,
+    decode: impl FnOnce(&mut BytesMut) -> Result<T, DecodeError>,
+) -> io::Result<T> {
+    let before = input.len();
+    let frame = decode(input);
+    // A buffer never shrinks, so it would keep the memory of a huge frame. The copy is never longer than that frame.
+    if before - input.len() >= HUGE.max(input.len()) {
+        *input = BytesMut::from(&**input);
+    }
+    frame.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

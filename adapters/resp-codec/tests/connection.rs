@@ -9,7 +9,7 @@ use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Protocol, Value,
 use quorlock_resp_codec::{ClientCodec, ServerCodec};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::codec::{Encoder, Framed};
+use tokio_util::codec::{Decoder, Encoder, Framed};
 
 /// The two ends of a connection over loopback.
 async fn connected() -> (TcpStream, TcpStream) {
@@ -111,4 +111,19 @@ async fn what_is_no_resp_ends_the_stream_with_its_cause() {
 fn an_empty_command_is_refused() {
     let refused = ClientCodec::default().encode([""; 0], &mut BytesMut::new());
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidInput);
+}
+
+#[test]
+fn a_connection_does_not_keep_the_memory_of_a_huge_frame() {
+    fn check(mut codec: impl Decoder<Error = io::Error>) {
+        let mut input = BytesMut::new();
+        encode::command(&mut input, &[&vec![b'x'; 8 << 20]]);
+        encode::command(&mut input, &[b"PING"]);
+        for _ in 0..2 {
+            assert!(codec.decode(&mut input).unwrap().is_some());
+        }
+        assert!(input.is_empty() && !input.try_reclaim(4 << 20));
+    }
+    check(ClientCodec::default());
+    check(ServerCodec::default());
 }
