@@ -152,6 +152,20 @@ fn has_broken_scheme(text: &str) -> bool {
     }
 }
 
+/// Whether the text has a parameter with a user name or a password, in our form or in that of another Redis client.
+fn has_login_parameter(text: &str) -> bool {
+    const NAMES: [&str; 6] = [
+        "auth=",
+        "pass=",
+        "password=",
+        "sentinel",
+        "user=",
+        "username=",
+    ];
+    let mut parameters = text.split(['?', '&', ',', ';']).skip(1);
+    parameters.any(|it| NAMES.iter().any(|name| it.starts_with(name)))
+}
+
 /// The parts of `[[user]:password@]address[/path][?query]`.
 struct UrlParts<'a> {
     username: Option<&'a str>,
@@ -169,12 +183,7 @@ impl<'a> UrlParts<'a> {
             Some((credentials, rest)) => (Some(credentials), rest),
             None => (None, text),
         };
-        let names = ["pass=", "password=", "sentinel"];
-        let in_query = |it: &str| {
-            let is_secret = |part: &str| names.iter().any(|name| part.starts_with(name));
-            it.split(['?', '&']).skip(1).any(is_secret)
-        };
-        if credentials.is_some_and(in_query) {
+        if credentials.is_some_and(has_login_parameter) {
             return Err(UrlFault::QueryAt);
         }
         let (username, password) = match credentials.map(|it| it.split_once(':')) {
@@ -488,7 +497,9 @@ fn redacted(url: &str) -> String {
         {
             ("", rest)
         }
-        Some((before, _)) if before.contains(['?', '&']) && before.contains('=') => ("***", ""),
+        Some((before, _)) if before.contains(['?', '&', ',', ';']) && before.contains('=') => {
+            ("***", "")
+        }
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
     };
@@ -842,6 +853,17 @@ mod tests {
             assert!(!format!("{error:?}").contains("secret"), "{error:?}");
             assert!(shown.starts_with(&redacted(text)), "{shown}");
         }
+    }
+
+    /// The end of such a password would be taken for the host, and sent to a name server.
+    #[test]
+    fn the_logins_of_other_clients_are_refused() {
+        assert_refused(&[
+            ("h:6380,ssl=true,password=top@secret", "as %40"),
+            ("h:6380;password=top@secret", "as %40"),
+            ("redis://h:6379?auth=top@secret", "as %40"),
+            ("redis://h:6379?user=me@secret", "as %40"),
+        ]);
     }
 
     #[test]
