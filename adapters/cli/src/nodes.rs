@@ -67,11 +67,16 @@ impl NodeGroup {
     /// All groups.
     ///
     /// # Errors
-    /// There are no nodes, a shard is not valid, or no node uses the TLS settings.
+    /// There are no nodes, a shard is not valid, no node uses the TLS settings, or it is unclear whether a node has TLS.
     pub(crate) fn all(args: &NodeArgs) -> Result<Vec<Self>, Failed> {
         let mut groups = shards(args)?;
         if groups.is_empty() {
             groups.push(Self::only(urls(&args.nodes)?));
+        }
+        if groups.iter().any(Self::may_lose_tls) {
+            return Err(Failed::usage(
+                "some nodes have TLS, and others have no scheme: write rediss:// or redis:// before each node",
+            ));
         }
         let urls = groups.iter().flat_map(|it| &it.urls);
         let over_tcp: Vec<NodeUrl> = urls
@@ -98,6 +103,13 @@ impl NodeGroup {
     pub(crate) fn nodes(&self) -> Result<Vec<NodeUrl>, Failed> {
         let parse = |url: &String| url.parse().map_err(Failed::usage);
         self.urls.iter().map(parse).collect()
+    }
+
+    /// Whether the group is like `rediss://a,b`. The user may expect TLS for all nodes, but `b` would get the password without it.
+    fn may_lose_tls(&self) -> bool {
+        let has_tls = |url: &String| url.parse().is_ok_and(|it: NodeUrl| it.into_config().tls);
+        let is_bare_host = |url: &String| !url.contains("://") && !url.starts_with('/');
+        self.urls.iter().any(has_tls) && self.urls.iter().any(is_bare_host)
     }
 
     const fn only(urls: Vec<String>) -> Self {

@@ -306,6 +306,11 @@ fn a_password_in_the_wrong_place_is_not_shown() {
         ("status --node URL --wait URL", "once for each"),
         ("arm --node URL, URL, URL", "once for each"),
         ("URL status", "once for each"),
+        ("status --shard eu=rediss://:s3cret@a,b", "before each node"),
+        (
+            "status --node rediss://a --node :s3cret@b",
+            "before each node",
+        ),
         ("status --node URL --password-file s3cret", "name of a file"),
         ("status --key-file -----BEGIN_s3cret", "name of a file"),
         (
