@@ -87,15 +87,14 @@ pub(crate) async fn connect(
     on_step("the name server did not answer in time");
     let mut addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
     on_step(TOO_LONG);
-    let failures = lookups.failures(address);
-    if let Some(count @ 1..) = failures.as_ref().map(|it| it.load(Ordering::Relaxed)) {
+    if let count @ 1.. = lookups.failures_of(address) {
         // sorted, because the name server may rotate them too
         addresses.sort_unstable();
         let first = count % addresses.len().max(1);
         addresses.rotate_left(first);
     }
     let mut stream = race(&**runtime, addresses).await?;
-    if failures.is_some() {
+    if let failures @ Some(_) = lookups.counter(address).cloned() {
         stream = Box::new(CountedStream { stream, failures });
     }
     match tls {
@@ -143,7 +142,7 @@ const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 #[derive(Clone, Default)]
 pub(crate) struct Lookups {
     open: Arc<Mutex<BTreeMap<(String, u16), Lookup>>>,
-    /// Names for which any server will do, and how many connections to each got no answer.
+    /// Names for which any server will do, and how many connections to each have failed.
     failures: Vec<(Address, Arc<AtomicUsize>)>,
 }
 
@@ -165,9 +164,22 @@ impl Lookups {
         }
     }
 
-    fn failures(&self, name: &Address) -> Option<Arc<AtomicUsize>> {
+    fn counter(&self, name: &Address) -> Option<&Arc<AtomicUsize>> {
         let (_, failures) = self.failures.iter().find(|(it, _)| it == name)?;
-        Some(Arc::clone(failures))
+        Some(failures)
+    }
+
+    /// How many connections to this name have failed; 0 unless its addresses rotate.
+    pub(crate) fn failures_of(&self, name: &Address) -> usize {
+        self.counter(name)
+            .map_or(0, |it| it.load(Ordering::Relaxed))
+    }
+
+    /// Counts the failure of an attempt that began after `before` failures, unless its stream has counted it.
+    pub(crate) fn note_failure(&self, name: &Address, before: usize) {
+        if let Some(failures) = self.counter(name) {
+            failures.fetch_max(before.saturating_add(1), Ordering::Relaxed);
+        }
     }
 
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.

@@ -414,12 +414,29 @@ struct SentinelConnection {
 }
 
 impl SentinelListener {
-    /// Waits for a message about a failover, or for a long silence. Then asks on a new connection, to learn the exact epoch.
+    /// The next primary that the sentinel names, in a message or in an answer.
     async fn next(&mut self) -> io::Result<NamedPrimary> {
+        let failures = self.lookups.failures_of(&self.address);
+        let named = self.hear_or_ask().await;
+        let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
+        let checked = match named {
+            Ok(named) => self
+                .newest
+                .check(named, self.runtime.now())
+                .map_err(|it| io::Error::other(LowerEpoch(explain(it)))),
+            Err(error) => Err(io::Error::other(explain(error))),
+        };
+        checked.inspect_err(|_| self.lookups.note_failure(&self.address, failures))
+    }
+
+    /// Returns a message about a failover at once, because a new connection may fail. After such a message or a long silence, asks
+    /// on a new connection, to learn the exact epoch.
+    async fn hear_or_ask(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
             self.must_pause = match connection.message(&*runtime).await {
-                Ok(named) => named.endpoint == former,
+                Ok(named) if named.endpoint != former => return Ok(named),
+                Ok(_) => true,
                 Err(error) => error.kind() != io::ErrorKind::TimedOut,
             };
         }
@@ -429,10 +446,7 @@ impl SentinelListener {
         }
         let answer = within(&*runtime, PATIENCE, self.ask()).await.flatten();
         self.must_pause = answer.is_err();
-        let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
-        let named = answer.map_err(|error| io::Error::other(explain(error)))?;
-        let checked = self.newest.check(named, runtime.now());
-        checked.map_err(|error| io::Error::other(LowerEpoch(explain(error))))
+        answer
     }
 
     async fn ask(&mut self) -> io::Result<NamedPrimary> {

@@ -377,14 +377,39 @@ fn a_client_follows_a_failover_while_it_connects() {
     let sentinel = sentinel_of(&old, 1, &plain);
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
     thread::sleep(Duration::from_millis(300));
-    // with this message, another sentinel reports the failover that it has led
-    let (other, port) = ("a".repeat(40), new.port());
-    let hello = format!("127.0.0.1,1,{other},2,orders,127.0.0.1,{port},2");
-    Connection::to(&sentinel).call(&["PUBLISH", "__sentinel__:hello", &hello]);
+    announce(&mut Connection::to(&sentinel), &new);
     let began = Instant::now();
     smol::block_on(lock_on(&client, &new));
     let waited = began.elapsed();
     assert!(waited < Duration::from_secs(2), "{waited:?}");
+}
+
+/// The old primary still grants locks. The open subscription is the only way to learn of the new one.
+#[test]
+fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let sentinel = sentinel_of(&old, 1, &plain);
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+    let mut admin = Connection::to(&sentinel);
+    admin.order(&["ACL", "SETUSER", "default", "resetpass", ">new"]);
+    announce(&mut admin, &new);
+    let began = Instant::now();
+    wait_until("the client has left the old primary", || {
+        client.nodes()[0].problem.is_some()
+    });
+    // after some seconds, the sentinel makes the old primary close its connections
+    let waited = began.elapsed();
+    assert!(waited < Duration::from_secs(2), "{waited:?}");
+}
+
+/// Tells a sentinel of a failover to `new`, as the sentinel that has led it would.
+fn announce(sentinel: &mut Connection, new: &Server) {
+    let (other, port) = ("a".repeat(40), new.port());
+    let hello = format!("127.0.0.1,1,{other},2,orders,127.0.0.1,{port},2");
+    sentinel.call(&["PUBLISH", "__sentinel__:hello", &hello]);
 }
 
 /// The node has the name of its first sentinel, which is healthy.

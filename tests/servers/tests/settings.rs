@@ -289,6 +289,17 @@ fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
     block_on(single.ready(Duration::from_secs(1))).unwrap_err();
 }
 
+#[test]
+fn a_sentinel_that_knows_no_primary_does_not_hide_the_other_addresses_of_its_name() {
+    let server = Server::start(&Options::new());
+    let empty = Options::new().into_sentinel();
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {} 1", server.port());
+    let sentinels = [empty.clone(), empty.with_line(monitor)].map(|it| Server::start_young(&it));
+    let builder = with_names(Duration::ZERO, &sentinels.each_ref().map(Server::address));
+    let builder = builder.nodes(["redis+sentinel://many/orders"]).unwrap();
+    block_on(builder.build().unwrap().ready(PATIENCE / 3)).unwrap();
+}
+
 /// By default, both the client and glibc wait for 5 s.
 #[test]
 fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
