@@ -160,7 +160,7 @@ impl ClusterView {
                 "CROSSSLOT Keys in request don't hash to the same slot",
             ));
         }
-        if self.down {
+        if self.down && matches!(subject, Subject::Keys(_)) {
             return Err(Failure::fixed("CLUSTERDOWN The cluster is down"));
         }
         let mut missing = false;

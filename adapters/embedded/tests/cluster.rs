@@ -201,11 +201,12 @@ fn who_listens_is_told_when_the_slot_goes() {
 }
 
 #[test]
-fn a_cluster_that_is_down_serves_nobody() {
+fn a_cluster_that_is_down_serves_channels_but_no_keys() {
     let [mut first, _] = Peer::pair();
     first.learn(|view| view.set_down(true));
     assert_eq!(first.ask("GET bar"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(first.ask("PING"), "+PONG\r\n");
+    assert_eq!(first.ask("SPUBLISH bar hi"), ":0\r\n");
     first.learn(|view| view.set_down(false));
     assert_eq!(first.ask("GET bar"), "$-1\r\n");
 }
