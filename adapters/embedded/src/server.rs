@@ -322,6 +322,8 @@ struct Outbox {
 #[derive(Debug, Default)]
 struct Unwritten {
     bytes: BytesMut,
+    /// How many of these bytes are messages, and not replies.
+    messages: usize,
     ended: bool,
 }
 
@@ -336,11 +338,12 @@ impl Outbox {
         }
     }
 
-    /// Appends messages, and lets the second thread write them. Closes the connection if more than `limit` bytes are unread.
+    /// Appends messages, and lets the second thread write them. Closes the connection if more than `limit` bytes of them wait.
     fn push(self: &Arc<Self>, id: ConnectionId, bytes: &[u8], limit: usize) {
         let mut pending = lock(&self.pending);
         pending.bytes.extend_from_slice(bytes);
-        let full = pending.bytes.len() > limit;
+        pending.messages += bytes.len();
+        let full = pending.messages > limit;
         drop(pending);
         if full || !self.start_writer(id) {
             self.end();
@@ -355,7 +358,10 @@ impl Outbox {
     fn flush(&self) -> io::Result<()> {
         let _turn = lock(&self.writing);
         loop {
-            let bytes = lock(&self.pending).bytes.split();
+            let mut pending = lock(&self.pending);
+            pending.messages = 0;
+            let bytes = pending.bytes.split();
+            drop(pending);
             if bytes.is_empty() {
                 return Ok(());
             }
@@ -411,4 +417,29 @@ impl Outbox {
 /// nor this code panics.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_do_not_count_as_unread_messages() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let outbox = Arc::new(Outbox::new(socket));
+        let id = Node::new(ServerConfig::default(), ServerTime::system())
+            .connect()
+            .unwrap();
+        // the second thread must not write yet
+        let writing = lock(&outbox.writing);
+        lock(&outbox.pending).bytes.resize(100, b'x');
+        for is_closed in [false, false, true] {
+            outbox.push(id, b"12345", 10);
+            assert_eq!(lock(&outbox.pending).ended, is_closed);
+        }
+        drop(writing);
+        outbox.join();
+    }
 }
