@@ -11,9 +11,9 @@ use bytes::Bytes;
 /// The default has no password, the default limits, and a new run id, like a server process that has just started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServerConfig {
-    /// Whether this is the first incarnation of the node, so that it can't have forgotten a lock. Clients then let it vote
-    /// at once: they read this as `quorlock_first_incarnation` in `INFO`. Set it to `false` if your program has had another
-    /// node at this address, with the same clients.
+    /// Whether this is the first incarnation of the node, so that it can't have forgotten a lock. Clients with the default
+    /// restart check then let it vote at once: they read `quorlock_first_incarnation` in `INFO`. Set it to `false` if your
+    /// program has had another node at this address, with the same clients.
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
     /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node read with `get`

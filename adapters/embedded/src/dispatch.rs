@@ -24,8 +24,8 @@ pub enum Progress {
 }
 
 impl Node {
-    /// Answers the complete requests at the front of `input`, removes them, and appends the replies to `output`. An
-    /// incomplete request stays in `input`, and the caller must only append to it.
+    /// Answers the complete requests at the front of `input`, removes them, and appends the replies to `output`. The node keeps
+    /// the complete parts of an unfinished request. The caller must only append to what is left in `input`.
     ///
     /// `now` may be earlier than in the call before. If the connection is closed, its input is dropped.
     pub fn handle_input(

@@ -97,7 +97,7 @@ impl MemoryNode {
 pub struct MemoryConnection {
     decoder: Decoder,
     id: ConnectionId,
-    /// The incomplete request at the end of the input.
+    /// The input that the node has not taken yet.
     input: BytesMut,
     /// Replies that were not received yet.
     output: BytesMut,

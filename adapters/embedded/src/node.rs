@@ -144,8 +144,8 @@ impl Node {
     }
 
     /// The next messages for a connection that subscribes to a channel. Call it after every input, and write the bytes after
-    /// everything that the node has sent on that connection before. If a client does not read its messages, the node closes
-    /// the connection at [`ServerLimits::output`](crate::ServerLimits::output).
+    /// everything that the node has sent on that connection before. The node limits only the messages that were not polled: the
+    /// caller must close the connection of a client that does not read.
     pub fn poll_push(&mut self) -> Option<(ConnectionId, BytesMut)> {
         while let Some(connection) = self.with_messages.pop_first() {
             let session = self.sessions.get_mut(&connection);
