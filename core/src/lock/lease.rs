@@ -837,6 +837,15 @@ impl Lease {
     /// keeps other clients away meanwhile.
     pub(crate) fn lose(&mut self, cx: &mut Context, cause: LeaseLostCause) {
         self.is_held = false;
+        // our place in a fair queue may outlast the key, and would then keep other waiters away
+        if let Some(mut places) = self.upkeep.places
+            && let Some(release) =
+                PendingRelease::of_waiter(&self.keys, &places, cx.nodes.connected, cx.now)
+        {
+            places.nodes = places.nodes.difference(release.targets);
+            self.upkeep.places = Some(places);
+            cx.start_release(release);
+        }
         cx.emit(Event::Lost(LeaseLost {
             lock: LockId(self.id),
             user_data: self.user_data,

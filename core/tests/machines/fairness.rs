@@ -14,7 +14,9 @@ use quorlock_core::{
 };
 
 use crate::support::told::{CHANNEL, asks_by};
-use crate::support::{Command, Said, World, acquired, config, failure, held, millis, node, nodes};
+use crate::support::{
+    Command, Said, TTL, World, acquired, config, failure, held, millis, node, nodes,
+};
 
 const PLACE: u64 = 1_000;
 /// The servers' time at the start of a test.
@@ -527,4 +529,21 @@ fn a_single_try_that_keeps_its_votes_does_not_overtake_the_queue_of_a_silent_nod
     world.run_to(10);
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 2]));
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 1, 2]));
+}
+
+/// A node keeps the place of the holder. Other waiters would be refused until it ends, although the key has expired.
+#[test]
+fn a_lost_lock_gives_up_its_place() {
+    let mut world = world_of(&config(1));
+    let request = AcquireRequest {
+        auto_extend: false,
+        ..in_order(millis(6_000))
+    };
+    world.set.acquire(world.now, request).unwrap();
+    let command = world.command(Operation::Acquire);
+    world.answer_all(&command, &Said::Done);
+    acquired(world.poll_event().unwrap());
+    world.run_to(TTL);
+    assert!(matches!(world.poll_event(), Some(Event::Lost(_))));
+    assert_eq!(turn(&world.command(Operation::Release)), turn(&command));
 }
