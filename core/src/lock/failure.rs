@@ -9,6 +9,7 @@ use super::round::{Round, quorum_free_at};
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::quorum::Group;
 use crate::time::Instant;
 
 /// A node may refuse us because another client's key is there. If the node has lacked replicas within this time, that client
@@ -60,14 +61,26 @@ impl Acquisition {
             problem.is_some_and(|problem| problem.is_permanent())
         };
         let rejected = round.failed.iter().filter(rejects).collect();
+        let available = round.group.voters.difference(round.failed);
+        let free_in = self.quorum_free_in(cx, round.group, available, round.contended);
+        round.failure(rejected, free_in)
+    }
+
+    /// How long it takes until a quorum of the `available` nodes is free, if no owner renews or releases its key on the nodes
+    /// `held_on`. `None` if a quorum is free already, or will never be.
+    pub(super) fn quorum_free_in(
+        &self,
+        cx: &Context,
+        group: Group,
+        available: NodeSet,
+        held_on: NodeSet,
+    ) -> Option<Duration> {
         let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|refusal| round.contended.contains(refusal.node));
+        let refusals = refusals.filter(|refusal| held_on.contains(refusal.node));
         let ends = refusals.filter_map(|refusal| refusal.problem.refuses_until(refusal.at));
         let mut leases: Vec<Instant> = ends.collect();
-        let group = round.group;
-        let available = group.voters.difference(round.contended.union(round.failed));
-        let free_at = quorum_free_at(available.len(), group.needed, &mut leases);
-        round.failure(rejected, free_at.map(|at| at.duration_since(cx.now)))
+        let free = available.difference(held_on).len();
+        quorum_free_at(free, group.needed, &mut leases).map(|at| at.duration_since(cx.now))
     }
 
     /// Why a node has not granted the lock in a round.

@@ -82,7 +82,8 @@ impl Acquisition {
             free_in: Some(free_in),
         } = reason
         {
-            let until_free = free_in + AFTER_EXPIRY + cx.random.jitter(retry.first);
+            let margin = AFTER_EXPIRY + cx.random.jitter(retry.first);
+            let mut until_free = free_in;
             if self.can_rely_on_messages(cx, held_on) {
                 // the owner may have a shorter lease than we want
                 let (own, seen) = (
@@ -91,8 +92,10 @@ impl Acquisition {
                 );
                 let lease = seen.lease().map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
+                // `free_in` counts a node as failed if the round did not wait for its grant
+                until_free = free_in.min(self.until_expiry(cx, held_on).unwrap_or(free_in));
             }
-            pause = pause.min(until_free);
+            pause = pause.min(until_free + margin);
         }
         // a waiter renews its places in the queues by asking again
         match self.places.filter(|it| it.queue.waiter.is_some()) {
@@ -188,7 +191,11 @@ impl Acquisition {
             if is_fair {
                 soon(cx)
             } else if self.can_rely_on_messages(cx, held_on.intersection(self.subscribed_on)) {
-                return Next::Stay;
+                // fewer leases have to end now
+                let Some(left) = self.until_expiry(cx, held_on) else {
+                    return Next::Stay;
+                };
+                cx.now + left + AFTER_EXPIRY + cx.random.jitter(cx.config.timing.retry.first)
             } else {
                 // A message may never come: we have no subscription on a node, or a late node has no key to release.
                 cx.now + cx.random.jitter(cx.config.timing.retry.longest)
@@ -200,7 +207,7 @@ impl Acquisition {
             // Subtract one round, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
             // after its release would always win.
             let round = cx.round_time();
-            let longest = round * self.rounds_to_wait(cx, held_on);
+            let longest = (round * self.rounds_to_wait(cx, held_on)).min(MUTE_AFTER);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
         let at = at.max(self.earliest_round(cx));
@@ -278,6 +285,13 @@ impl Acquisition {
         {
             plan.at = plan.at.min(at);
         }
+    }
+
+    /// The time until enough leases on the nodes `held_on` have ended, if all other voting nodes are free. Nodes do not report that.
+    fn until_expiry(&self, cx: &Context, held_on: NodeSet) -> Option<Duration> {
+        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let voting = group.voters.intersection(cx.nodes.granting);
+        self.quorum_free_in(cx, group, voting, held_on)
     }
 
     /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.

@@ -81,14 +81,32 @@ fn a_waiter_that_keeps_its_votes_does_not_wait_for_a_rival_that_has_yielded() {
 /// The holder has died. Its last renewal was late on the first node, so its lease lasts longer there.
 #[test]
 fn a_waiter_asks_when_the_lease_has_ended_on_a_quorum_with_a_slow_node() {
+    for late_answer in [held(50), Said::Done] {
+        let mut world = waiting(3);
+        assert!(asks_by(&mut world, LEFT + 8));
+        let command = world.last.clone().unwrap();
+        world.answer(0, &command, held(TTL));
+        world.answer(1, &command, held(50));
+        assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
+        world.answer(2, &command, late_answer.clone());
+        assert!(asks_by(&mut world, LEFT + 66), "{late_answer:?}");
+    }
+}
+
+/// An old key soon ends on the first node. The third node has frozen, so only the second one reports the release.
+#[test]
+fn a_waiter_asks_when_a_message_and_the_end_of_a_lease_free_a_quorum() {
     let mut world = waiting(3);
     assert!(asks_by(&mut world, LEFT + 8));
     let command = world.last.clone().unwrap();
-    world.answer(0, &command, held(TTL));
-    world.answer(1, &command, held(50));
-    assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
-    world.answer(2, &command, held(50));
-    assert!(asks_by(&mut world, LEFT + 66));
+    world.answer(0, &command, held(50));
+    world.answer(1, &command, held(800));
+    world.command(Operation::Release);
+    world.answer(2, &command, held(800));
+    free(&mut world, 1);
+    let now = world.now.as_nanos() / 1_000_000;
+    assert!(!asks_by(&mut world, now + 50));
+    assert!(asks_by(&mut world, now + 58));
 }
 
 /// Two nodes are slow to answer another lock of the same client.
@@ -126,30 +144,46 @@ fn a_waiter_asks_again_if_it_needs_only_the_vote_of_a_late_node() {
     assert!(asks_by(&mut world, LEFT + 300));
 }
 
-/// The first node has each key, but may not publish. So each release looks like a split vote whose winner has that node.
-#[test]
-fn a_waiter_stops_waiting_for_a_first_node_that_reports_no_releases() {
+/// A waiter whose rounds take `round` ms. In each call, all nodes refuse it, and then these nodes report the release. The call
+/// returns how long the waiter pauses, in ms.
+fn pauses_after_releases(round: u64) -> impl FnMut(&[usize]) -> u64 {
     let mut world = waiting(3);
     let mut now = LEFT + 8;
     assert!(asks_by(&mut world, now));
-    let mut pause_after_release = |reporting: &[usize]| {
+    move |reporting| {
         let command = world.last.clone().unwrap();
-        now += 1;
+        now += round;
         pass(&mut world, now);
-        world.answer_all(&command, &held(TTL));
+        world.answer_all(&command, &held(10 * TTL));
         for index in reporting {
             free(&mut world, *index);
         }
         let pause = (0..5_000).find(|pause| asks_by(&mut world, now + pause));
         now += pause.unwrap();
         pause.unwrap()
-    };
+    }
+}
+
+/// The first node has each key, but may not publish. So each release looks like a split vote whose winner has that node.
+#[test]
+fn a_waiter_stops_waiting_for_a_first_node_that_reports_no_releases() {
+    let mut pause_after_release = pauses_after_releases(1);
     let pauses: Vec<_> = (0..60).map(|_| pause_after_release(&[1, 2])).collect();
     assert!(pauses[..5].iter().sum::<u64>() > 100, "{pauses:?}");
     assert!(pauses[50..].iter().all(|it| *it < 20), "{pauses:?}");
     // after one message, the waiter counts on the node again
     pause_after_release(&[0, 1, 2]);
     assert!((0..5).map(|_| pause_after_release(&[1, 2])).sum::<u64>() > 100);
+}
+
+#[test]
+fn a_waiter_on_a_slow_network_waits_at_most_a_second_for_the_first_node() {
+    let mut pause_after_release = pauses_after_releases(5);
+    for _ in 0..30 {
+        pause_after_release(&[0, 1, 2]);
+        let pause = pause_after_release(&[1, 2]);
+        assert!(pause <= 1_000, "{pause}");
+    }
 }
 
 /// The nodes may have refused the second lock and released the key before they got the subscription.
