@@ -263,6 +263,10 @@ impl PendingRelease {
         error: &CommandError,
     ) -> bool {
         self.pending.remove(node);
+        if self.owner == Owner::DONE {
+            // a repeat could delete the mark of a later run
+            return false;
+        }
         if error.server().is_some_and(ServerError::is_unknown) {
             self.in_doubt.insert(node);
         }

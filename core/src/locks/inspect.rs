@@ -106,7 +106,8 @@ impl Inspections {
                 if owners.any(|owner| Some(owner) != first) {
                     until = until.max(inspection.asked + DISTANT);
                 }
-                self.open.set_timer(id, until);
+                let round_ends = inspection.asked + cx.config.timing.round_timeout;
+                self.open.set_timer(id, until.min(round_ends));
             }
             self.settle(cx, id);
         }

@@ -284,6 +284,9 @@ impl Locks {
     /// Takes a lock away from `owner`, which may belong to another client: deletes its key on all nodes. The holder notices this
     /// at its next renewal. No event follows.
     ///
+    /// The marks of jobs all have the owner [`Owner::DONE`], so a late release could delete the mark of a later run. Therefore only
+    /// connected nodes get such a release, and only once.
+    ///
     /// # Errors
     /// The client is closed, or no lock can have this key.
     pub fn unlock(
@@ -296,7 +299,10 @@ impl Locks {
         let keys = key.into().into();
         self.closing.check()?;
         check_keys(&self.cx.config, &keys)?;
-        let voters = self.cx.group(&keys, self.cx.nodes.connected).voters;
+        let mut voters = self.cx.group(&keys, self.cx.nodes.connected).voters;
+        if owner == Owner::DONE {
+            voters = voters.intersection(self.cx.nodes.connected);
+        }
         self.cx.delete_key(keys, owner, voters);
         Ok(())
     }

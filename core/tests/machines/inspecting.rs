@@ -7,7 +7,7 @@ use quorlock_core::{
     event::{Holder, Inspected},
 };
 
-use crate::support::{World, at, config, millis, node};
+use crate::support::{World, at, config, failed, millis, node};
 
 fn stored(owner: &'static str) -> StoredLock {
     StoredLock {
@@ -155,4 +155,40 @@ fn open_questions_are_limited() {
     }
     let refused = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
     assert_eq!(refused, Err(RequestError::TooManyInspections { limit: 4 }));
+}
+
+#[test]
+fn an_inspection_takes_no_longer_than_a_round() {
+    let mut config = config(3);
+    config.timing.round_timeout = millis(100);
+    let mut world = World::with(&config);
+    world
+        .set
+        .inspect(world.now, "key", InspectFor::Holder, 0)
+        .unwrap();
+    let id = world.command(Operation::Inspect).id;
+    for (index, owner) in [(0, "a"), (1, "b")] {
+        let answer = Answer::Inspect(Ok(stored(owner)));
+        world.set.handle_answer(at(1), node(index), id, answer);
+    }
+    assert_eq!(world.set.poll_timeout(), Some(at(100)));
+}
+
+/// All marks look alike. A later release could delete the mark of the next run, and the job would run once more.
+#[test]
+fn the_mark_of_a_job_is_unlocked_now_or_never() {
+    let mut world = World::new(3);
+    world.down(2);
+    world.set.unlock(world.now, "key", Owner::DONE).unwrap();
+    let command = world.command(Operation::Release);
+    world.answer(0, &command, failed("LOADING the dataset"));
+    let lost = Answer::Release(Err(CommandError::ConnectionLost));
+    world
+        .set
+        .handle_answer(world.now, node(1), command.id, lost);
+    world.down(1);
+    world.ready(1);
+    world.ready(2);
+    world.run_to(2_000);
+    world.no_command();
 }
