@@ -107,7 +107,11 @@ async fn take_away(
     former: &LockStatus,
     left: impl Fn() -> Duration,
 ) -> Result<(LockStatus, Option<&'static str>), Failed> {
-    let status = observer.client.unlock(key).await.map_err(Failed::usage)?;
+    let status = observer
+        .client
+        .unlock_owners(key, former)
+        .await
+        .map_err(Failed::usage)?;
     let mut kept = why_kept(former, &status, observer.client.votes_needed());
     if kept.is_none() && timeout(left(), observer.is_cut_off(&status)).await == Ok(true) {
         kept = Some(CUT_OFF);

@@ -144,6 +144,20 @@ impl Client {
         let key = owned(key);
         self.first_connections().await;
         let found = self.inspect(&key).await?;
+        self.unlock_owners(key, &found).await
+    }
+
+    /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has got
+    /// the lock since then keeps it.
+    ///
+    /// # Errors
+    /// The key is not valid for a lock, or the client is closed.
+    pub async fn unlock_owners(
+        &self,
+        key: impl AsRef<[u8]>,
+        found: &LockStatus,
+    ) -> Result<LockStatus, RequestError> {
+        let key = owned(key);
         let stored = found
             .nodes
             .iter()

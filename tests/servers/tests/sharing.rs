@@ -254,6 +254,24 @@ fn a_new_client_inspects_and_unlocks_on_all_nodes() {
 }
 
 #[test]
+fn a_holder_that_came_after_the_inspection_is_not_unlocked() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    block_on(async {
+        let first = client.lock("job").acquire().await.unwrap();
+        let found = client.inspect("job").await.unwrap();
+        first.release().await;
+        let second = client.lock("job").acquire().await.unwrap();
+        let status = client.unlock_owners("job", &found).await.unwrap();
+        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+        assert_eq!(
+            second.release().await.verdict,
+            quorlock_driver::Verdict::Verified
+        );
+    });
+}
+
+#[test]
 fn a_host_learns_that_its_job_may_run_again() {
     let fleet = Fleet::start(3);
     let job = client(&fleet).job("job").every(Duration::from_hours(1));
