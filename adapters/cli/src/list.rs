@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use quorlock_resp::{Items, Value};
-use quorlock_tokio::{Fencing, Holder, Owner, Problem, Warning};
+use quorlock_tokio::{Fencing, Holder, LockStatus, Owner, Problem, Warning};
 
 use crate::args::ListArgs;
 use crate::client::{AdminConnection, block_on};
@@ -60,12 +60,14 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = if is_cluster { 1 } else { client.votes_needed() };
+            let mut forgetful = BTreeSet::new();
             for node in client.nodes() {
                 if let Some(warning @ Warning::InCluster) = node.warning {
                     complain(format_args!("{}: {warning}", node.name));
                 }
                 // such a node may have forgotten a lock whose holder still acts
                 if let Some(problem @ Problem::Quarantined(_)) = node.problem {
+                    forgetful.insert(node.name.clone());
                     unread.entry(node.name).or_insert(problem.to_string());
                 }
             }
@@ -89,9 +91,11 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                 let answers = join_all(some.iter().map(|key| observer.client.inspect(key))).await;
                 for (key, answer) in some.iter().zip(answers) {
                     // an error means that this key can't be a lock
-                    if let Ok(status) = answer
-                        && status.holder != Holder::Free
-                    {
+                    let Ok(mut status) = answer else { continue };
+                    if status.holder == Holder::Free && may_be_held(&status, &forgetful, quorum) {
+                        status.holder = Holder::Unknown;
+                    }
+                    if status.holder != Holder::Free {
                         held.push((key, status));
                     }
                 }
@@ -108,6 +112,17 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         }
         Ok((lines, exit))
     })
+}
+
+/// Whether a node has the key, and too few nodes are free without the `forgetful` ones.
+fn may_be_held(status: &LockStatus, forgetful: &BTreeSet<String>, quorum: usize) -> bool {
+    let answers = status
+        .nodes
+        .iter()
+        .filter_map(|(name, it)| Some((name, it.as_ref().ok()?)));
+    let (with_key, free): (Vec<_>, Vec<_>) = answers.partition(|(_, it)| it.owner.is_some());
+    let trusted = free.iter().filter(|(name, _)| !forgetful.contains(*name));
+    !with_key.is_empty() && trusted.count() < quorum
 }
 
 /// The keys of a node that have an owner as their value.

@@ -338,6 +338,26 @@ fn the_list_of_a_young_node_may_be_incomplete() {
     assert!(told.stderr.contains("in quarantine"), "{}", told.stderr);
 }
 
+/// The holder had two of three nodes, and one of them has restarted.
+#[test]
+fn the_list_does_not_take_the_word_of_a_young_node_that_a_lock_is_free() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(2);
+    drop(hold_key_far_away(&fleet[0], Duration::ZERO));
+    // these two servers leave their quarantine
+    std::thread::sleep(Duration::from_secs(3));
+    let young = Server::start_young(&Options::new());
+    let urls = [fleet.urls(), vec![young.url()]].concat();
+    let arguments = ["--restart-check", "uptime", "--max-ttl", "1s"];
+    let told = outcome(quorlock_on("list", &urls, &arguments));
+    assert!(
+        told.stdout.contains("key"),
+        "{}{}",
+        told.stdout,
+        told.stderr
+    );
+}
+
 #[test]
 fn unlock_says_why_it_fails_on_a_full_server() {
     let _turn = turn::take();
