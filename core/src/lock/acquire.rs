@@ -459,7 +459,11 @@ impl Acquisition {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
-        let has_failed = matches!(answer, Ok(false) | Err(CommandError::Refused(_)));
+        let has_failed = match answer {
+            // the node may have refused the `TIME` that another lock has sent for all locks of a burst
+            Ok(is_done) => !is_done || !cx.nodes.scriptless.contains(node),
+            Err(ref error) => matches!(error, CommandError::Refused(_)),
+        };
         if let State::Acquiring(round) = &mut self.state
             && self.attempt == attempt
         {

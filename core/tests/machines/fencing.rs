@@ -805,6 +805,22 @@ fn a_user_who_may_not_ask_for_the_time_gets_no_lock() {
     world.command(Operation::Acquire);
 }
 
+/// One `TIME` serves all locks that start together. A lock that got through could not be renewed.
+#[test]
+fn a_refused_time_also_stops_the_other_locks_of_a_burst() {
+    let mut world = world_of(&[0], true);
+    let [clock, ..] = plain_round(&mut world);
+    world.acquire_key("other", Wait::Try);
+    let second = [Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
+    world.answer(0, &clock, failed("NOPERM no right to run 'time'"));
+    world.command(Operation::Acquire);
+    for command in &second {
+        world.answer(0, command, Said::Done);
+    }
+    world.no_event();
+    assert_eq!(world.command(Operation::Acquire).keys, second[0].keys);
+}
+
 /// Without its lead, a distant client that is busy would be outbid in each round.
 #[test]
 fn a_repeated_round_keeps_its_lead_and_goes_first_if_it_has_to_wait_for_room() {
