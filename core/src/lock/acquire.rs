@@ -514,7 +514,7 @@ impl Acquisition {
         if answer == Ok(AcquireReply::Granted)
             && let Some(history) = &mut self.history
         {
-            history.former_holder.on_granted(cx.now, node);
+            history.former_holder.on_granted(cx.now, node, attempt);
             history.granted_lately.insert(node);
         }
         match &mut self.state {
@@ -627,7 +627,10 @@ impl Acquisition {
             round.rivalry.rival_nodes.insert(node);
         }
         if !is_outdated && self.request.adopts.is_none() && self.subscribed_on.contains(node) {
-            self.history_mut().former_holder.on_held(cx.now, node, left);
+            let attempt = self.attempt;
+            self.history_mut()
+                .former_holder
+                .on_held(cx.now, node, attempt, left);
         }
     }
 

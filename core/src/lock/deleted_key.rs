@@ -34,6 +34,8 @@ pub(crate) struct FormerHolder {
 struct Sighting {
     node: NodeId,
     at: Instant,
+    /// The round that got this answer, counted from the first one of the waiter.
+    attempt: u32,
     /// How much of the lease was left.
     left: Duration,
     /// How much was left when the waiter first saw this end of the lease.
@@ -48,7 +50,7 @@ impl FormerHolder {
     };
 
     /// Another owner has the key on this node, and the node will report its release.
-    pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, left: Duration) {
+    pub(crate) fn on_held(&mut self, now: Instant, node: NodeId, attempt: u32, left: Duration) {
         // if the lease now ends at another time, it was renewed or the key has a new owner
         let is_same = |it: &Sighting| {
             let (end, former) = (now + left, it.at + it.left);
@@ -59,6 +61,7 @@ impl FormerHolder {
         self.held_on.push(Sighting {
             node,
             at: now,
+            attempt,
             left,
             first_left: earlier.map_or(left, |it| it.first_left),
         });
@@ -82,7 +85,14 @@ impl FormerHolder {
     }
 
     /// A node has granted the lock, in a round that may still be lost.
-    pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId) {
+    pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId, attempt: u32) {
+        if self
+            .sighting(node)
+            .is_some_and(|it| it.attempt > attempt)
+        {
+            // this grant has waited for replicas, and the other owner came after it
+            return;
+        }
         // Where the lease has ended, there is no release to report. The server's clock may be faster than ours.
         if let Some(Sighting { at, left, .. }) = self.sighting(node)
             && at + left * 15 / 16 > now

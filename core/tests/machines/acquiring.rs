@@ -933,6 +933,25 @@ fn a_waiter_gets_the_lock_after_a_job_mark_is_deleted() {
     }
 }
 
+/// The client passes a grant on only when the replicas have confirmed it. A later refusal may come first.
+#[test]
+fn the_late_grant_of_an_earlier_round_is_no_deleted_key() {
+    let mut world = waiting(1);
+    free(&mut world, 0);
+    let first = world.command(Operation::Acquire);
+    world.run_to(TTL * 3 / 4);
+    world.command(Operation::Release);
+    assert!(asks_by(&mut world, TTL * 3 / 4));
+    let second = world.last.clone().unwrap();
+    world.answer(0, &second, held(TTL));
+    world.answer(0, &first, Said::Done);
+    free(&mut world, 0);
+    assert!(asks_by(&mut world, TTL));
+    let third = world.last.clone().unwrap();
+    world.answer(0, &third, Said::Done);
+    acquired(world.event());
+}
+
 #[test]
 fn an_error_in_between_does_not_hide_a_deleted_key() {
     let mut world = waiter_of_one_node(&held(9_000));
