@@ -162,7 +162,11 @@ fn has_login_parameter(text: &str) -> bool {
         "user=",
         "username=",
     ];
-    let mut parameters = text.split(['?', '&', ',', ';']).skip(1);
+    let text = text.to_ascii_lowercase();
+    let mut parameters = text
+        .split(['?', '&', ',', ';'])
+        .skip(1)
+        .map(str::trim_start);
     parameters.any(|it| NAMES.iter().any(|name| it.starts_with(name)))
 }
 
@@ -860,7 +864,7 @@ mod tests {
     fn the_logins_of_other_clients_are_refused() {
         assert_refused(&[
             ("h:6380,ssl=true,password=top@secret", "as %40"),
-            ("h:6380;password=top@secret", "as %40"),
+            ("h:6380; Password=top@secret", "as %40"),
             ("redis://h:6379?auth=top@secret", "as %40"),
             ("redis://h:6379?user=me@secret", "as %40"),
         ]);
