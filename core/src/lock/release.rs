@@ -349,6 +349,10 @@ impl PendingRelease {
     ) -> bool {
         self.pending.remove(node);
         let follows = self.redirects.follow(to.asking);
+        if self.owner == Owner::DONE && !(follows && connected.contains(to.node)) {
+            // a late release could delete the mark of a later run
+            return false;
+        }
         if follows {
             self.retarget(to.node.into());
             // that node may be dead, and the next map may lead back to this one

@@ -942,6 +942,19 @@ fn a_primary_stays_if_another_node_has_no_address_for_it() {
     assert_eq!(world.client.voters(b"foo"), Some(b.into()));
 }
 
+/// By the time that the other node is connected, the job may have run again.
+#[test]
+fn the_release_of_a_mark_does_not_wait_for_a_new_node() {
+    let mut world = World::halves();
+    let done = quorlock_core::Owner::DONE;
+    world.client.unlock(world.now, "foo", done).unwrap();
+    world.sent("b");
+    world.receive("b", &World::moved("c"));
+    world.connect("c");
+    world.to(1_000);
+    assert!(!world.sent("c").contains("foo"));
+}
+
 #[test]
 fn a_release_is_repeated_after_a_redirect_without_an_address() {
     let mut world = releasing();
