@@ -341,6 +341,14 @@ impl Acquisition {
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
 
+    /// The time from the first lost round to the open one. It does not include the time in a key queue.
+    pub(crate) fn waited_for_others(&self) -> Duration {
+        match (&self.state, self.history().first_lost) {
+            (State::Acquiring(round), Some(since)) => round.started.duration_since(since),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Lets the timer start the next round.
     pub(crate) const fn pause_until(&mut self, at: Instant) {
         self.state = State::BackingOff(RetryPlan::at(at));

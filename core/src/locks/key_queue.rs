@@ -9,6 +9,7 @@
 //! [latches](super::latches).
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
 
 use bytes::Bytes;
 
@@ -202,20 +203,23 @@ impl KeyQueues {
         queue_id
     }
 
-    /// The lock at the front was granted. It needs no messages any more, and the queue keeps what it has learned.
+    /// The lock at the front was granted. It needs no messages any more, and the queue keeps what it has learned. The time that it
+    /// has `waited` for other clients is not part of this client's turn.
     pub(super) fn on_granted(
         &mut self,
         locks: &Table,
         cx: &Context,
         id: Id,
         contention: Contention,
+        waited: Duration,
     ) {
         let has_waited = self.has_waited(locks, id).unwrap_or(false);
         if let Some(queue) = self.queues.get_mut(id) {
             queue.contention = contention;
             queue.has_rivals |= has_waited;
             if queue.has_rivals {
-                queue.turn_ends.get_or_insert(cx.now + cx.turn());
+                let postponed = queue.turn_ends.map(|at| at + waited);
+                queue.turn_ends = postponed.or(Some(cx.now + cx.turn()));
             }
             self.tidy(locks, cx, id);
         }

@@ -617,9 +617,11 @@ impl Locks {
                 if self.table.get(id).keys().is_some_and(Keys::are_several) {
                     self.queues.unsubscribe(&mut self.table, &self.cx, id);
                 }
-                if let Some((queue, contention)) = self.table.grant(id, &mut self.cx, validity) {
+                if let Some((queue, contention, waited)) =
+                    self.table.grant(id, &mut self.cx, validity)
+                {
                     self.queues
-                        .on_granted(&self.table, &self.cx, queue, contention);
+                        .on_granted(&self.table, &self.cx, queue, contention, waited);
                 }
             }
             Next::Paused => self.latches.pass(&mut self.table, &mut self.cx, id),

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
 use crate::keys::{Keys, crc16};
 use crate::lock::acquire::Acquisition;
@@ -177,23 +178,26 @@ impl Table {
         })?
     }
 
-    /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, and what the lock has
-    /// learned about other clients.
+    /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, what the lock has
+    /// learned about other clients, and how long it has waited for them.
     pub(super) fn grant(
         &mut self,
         id: Id,
         cx: &mut Context,
         validity: Validity,
-    ) -> Option<(Id, Contention)> {
+    ) -> Option<(Id, Contention, Duration)> {
         self.change(id, |entry, acquisitions| {
             let Phase::Acquiring(slot) = entry.phase else {
                 return None;
             };
             let acquisition = acquisitions.get(slot)?;
-            let contention = acquisition.history().contention;
+            let (contention, waited) = (
+                acquisition.history().contention,
+                acquisition.waited_for_others(),
+            );
             entry.phase = Phase::Granted(acquisition.lease(cx, validity)?);
             acquisitions.remove(slot);
-            Some((entry.position.queue()?, contention))
+            Some((entry.position.queue()?, contention, waited))
         })
     }
 

@@ -13,7 +13,8 @@ use crate::support::told::{
     world_of,
 };
 use crate::support::{
-    Said, TTL, VALIDITY, World, acquired, at, config, failed, failure, held, millis, node, nodes,
+    Said, TTL, VALIDITY, World, acquired, at, both, config, failed, failure, held, millis, node,
+    nodes,
 };
 
 #[test]
@@ -286,6 +287,42 @@ fn a_client_that_asks_again_and_again_lets_the_others_go_first_after_its_turn() 
     }
     world.no_command();
     assert!(asks_by(&mut world, 122), "after up to 16 rounds");
+}
+
+/// Otherwise a client that mostly waits would pause after messages, as if it had kept the lock from others.
+#[test]
+fn the_time_of_another_holder_is_no_part_of_a_turn() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 40);
+    world.acquire(Wait::Forever);
+    let command = world.command(Operation::Acquire);
+    refuse(&mut world, &command);
+    world.run_to(140);
+    free(&mut world, 0);
+    for until in [160, 180, 220] {
+        hold_until(&mut world, until);
+        world.acquire(Wait::Forever);
+    }
+    world.no_command();
+}
+
+#[test]
+fn the_time_behind_a_lock_of_the_same_client_is_part_of_its_turn() {
+    let mut world = after_a_rival();
+    let first = world.command(Operation::Acquire);
+    world.now += Duration::from_micros(100);
+    world.answer(0, &first, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.acquire(Wait::Forever);
+    world.run_to(90);
+    world.set.release(world.now, lock).unwrap();
+    let handover = world.command(Operation::HandOver);
+    world.answer(0, &handover, both(Said::Done, held(TTL)));
+    assert!(matches!(world.event(), Event::Released(_)));
+    free(&mut world, 0);
+    hold_until(&mut world, 120);
+    world.acquire(Wait::Forever);
+    world.no_command();
 }
 
 #[test]
