@@ -11,7 +11,7 @@
 //!
 //! # Without a script
 //!
-//! The first round takes a free lock by plain commands, which cost the server a quarter of a script:
+//! A lock that expects no rivals asks by plain commands, which cost the server a quarter of a script:
 //!
 //! ```text
 //! SET key owner NX PX lease       takes the lock
@@ -321,7 +321,7 @@ impl Acquisition {
             seen = history.counters.highest();
         }
         let mut server_us = cx.nodes.server_us(cx.now + lead);
-        if self.attempt == 0 {
+        if self.attempt == 0 || self.history().is_woken_alone() {
             server_us = server_us.map(|us| cx.distinct_us(us));
         }
         let token = cx.config.fencing.propose(seen, server_us);
@@ -410,18 +410,19 @@ impl Acquisition {
 
     /// Asks nodes without a script if that is possible, and returns these nodes.
     ///
-    /// This is for the first round only, and only if no other client has been seen that wants the lock. With plain commands, two
-    /// clients might outbid each other without end.
+    /// Only a lock that expects no rivals does this, in its first round or after a message. With plain commands, two clients might
+    /// outbid each other without end. So a lock that loses after a message expects a rival, and uses the script next time.
     fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
+        let is_woken_alone = self.history().is_woken_alone();
         let State::Acquiring(round) = &mut self.state else {
             return NodeSet::EMPTY;
         };
         let needs_script = self.request.keys.are_several()
             || self.request.adopts.is_some()
             || self.places.is_some();
-        if !is_first || needs_script {
+        if !(is_first || is_woken_alone) || needs_script {
             return NodeSet::EMPTY;
         }
         let claim = round.claim(ttl, None);
@@ -480,8 +481,12 @@ impl Acquisition {
         }
         match answer {
             Ok(true) => self.on_vote(cx, node, attempt, Ok(AcquireReply::Granted)),
-            // the round is over, and the node has given no reason for its refusal
-            Ok(false) => Next::Stay,
+            // The round is over, and the node has given no reason for its refusal. If its `ZADD` succeeds, that must not look
+            // like a deleted key.
+            Ok(false) => {
+                self.expect_no_release(node.into());
+                Next::Stay
+            }
             Err(error) => self.on_vote(cx, node, attempt, Err(error)),
         }
     }

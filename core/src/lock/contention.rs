@@ -33,6 +33,11 @@ impl Contention {
         self.rivals
     }
 
+    /// Whether a message has woken the waiter, and probably no other one.
+    pub(crate) const fn is_woken_alone(self) -> bool {
+        self.woken && self.rivals == 0
+    }
+
     /// Learns the number of rivals from the outcome of a round.
     pub(crate) fn learn(&mut self, outcome: Decision) {
         let woken = core::mem::take(&mut self.woken);

@@ -112,8 +112,8 @@ impl Context {
         self.owner(self.owners)
     }
 
-    /// The servers' time for the token of a first round: `us`, or a little more, so that it is above the last one. If two keys of a
-    /// burst share a counter and a token, their `ZADD` fails, and all its locks need a second round.
+    /// The servers' time for a token that plain commands may carry: `us`, or a little more, so that it is above the last one. If
+    /// two keys of a burst share a counter and a token, their `ZADD` fails, and all its locks need a second round.
     pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {
         let is_taken = (us..us.saturating_add(LONGEST_SPREAD_US)).contains(&self.last_us);
         self.last_us = if is_taken { self.last_us + 1 } else { us };

@@ -86,10 +86,7 @@ impl FormerHolder {
 
     /// A node has granted the lock, in a round that may still be lost.
     pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId, attempt: u32) {
-        if self
-            .sighting(node)
-            .is_some_and(|it| it.attempt > attempt)
-        {
+        if self.sighting(node).is_some_and(|it| it.attempt > attempt) {
             // this grant has waited for replicas, and the other owner came after it
             return;
         }

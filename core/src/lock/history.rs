@@ -64,6 +64,11 @@ impl History {
         }
     }
 
+    /// Whether a message has started this round, and has probably woken no other client.
+    pub(super) const fn is_woken_alone(&self) -> bool {
+        self.contention.is_woken_alone() && self.immediate_retries == 0
+    }
+
     /// Whether a lost round is worth an immediate retry, because no other owner was in the way. If its token was too high, this
     /// prepares a lower one.
     pub(super) fn prepare_immediate_retry(&mut self, cx: &Context, round: &Round) -> bool {

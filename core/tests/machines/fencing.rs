@@ -7,9 +7,10 @@ use quorlock_core::{
     Quorum, Replication, RestartCheck, Ttl, Wait,
 };
 
+use crate::support::told::{asks_by, free};
 use crate::support::{
-    CLIENT_ID, Command, Said, World, acquired, at, clock, config, encoded, failed, failure, held,
-    node, nodes, up,
+    CLIENT_ID, Command, Said, TTL, World, acquired, at, clock, config, encoded, failed, failure,
+    held, node, nodes, up,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -570,6 +571,100 @@ fn plain_round(world: &mut World) -> [Command; 3] {
     world.acquire(Wait::Try);
     [Operation::Clock, Operation::Set, Operation::RaiseCounter]
         .map(|operation| world.command(operation))
+}
+
+/// Nodes that send messages, and grant a free lock without a script.
+fn publishing(count: usize) -> World {
+    let mut world = World::unconnected(&fenced(count));
+    for index in 0..count {
+        let facts = ServerInfo {
+            can_kill: true,
+            can_raise_scores: true,
+            clock: Some(clock(&world, 0)),
+            pushes: true,
+            ..ServerInfo::default()
+        };
+        world.ready_with(index, facts);
+    }
+    world
+}
+
+/// Answers all commands as if another client held the lock on all nodes.
+fn refuse_all(world: &mut World) {
+    while let Some(command) = world.poll_command() {
+        match command.operation() {
+            Operation::Acquire => world.answer_all(&command, &held(TTL * 8 / 10)),
+            Operation::Release => world.answer_all(&command, &Said::Missing),
+            Operation::Set => world.answer_all(&command, &held(0)),
+            _ => world.answer_all(&command, &Said::Done),
+        }
+    }
+}
+
+/// The commands that are due, without subscriptions and clock readings.
+fn claims(world: &mut World) -> Vec<Command> {
+    world.set.handle_timeout(world.now);
+    let commands = core::iter::from_fn(|| world.next_command());
+    commands
+        .filter(|it| it.operation() != Operation::Clock)
+        .collect()
+}
+
+/// Two waiters with plain commands could outbid each other without end.
+#[test]
+fn a_woken_waiter_needs_no_script_until_it_has_lost_to_a_rival() {
+    let mut world = publishing(1);
+    world.acquire(Wait::Forever);
+    refuse_all(&mut world);
+    for expected in [Operation::Set, Operation::Acquire] {
+        free(&mut world, 0);
+        let commands = claims(&mut world);
+        assert_eq!(commands[0].operation(), expected);
+        world.put_back(commands);
+        refuse_all(&mut world);
+    }
+}
+
+/// Their keys may share a counter. With equal tokens, their common `ZADD` would then fail.
+#[test]
+fn waiters_that_wake_together_propose_different_tokens() {
+    let mut world = publishing(1);
+    for key in ["a", "b"] {
+        world.acquire_key(key, Wait::Forever);
+        refuse_all(&mut world);
+    }
+    for channel in [b"a:quorlock-free:{a}", b"b:quorlock-free:{b}"] {
+        world
+            .set
+            .handle_message(world.now, node(0), channel, b"free");
+    }
+    let [first, _, second, _] = &claims(&mut world)[..] else {
+        panic!("two plain rounds");
+    };
+    assert_ne!(first.token, second.token);
+}
+
+/// A rival wins two nodes. The third one is slow, and still has the key of the holder before.
+#[test]
+fn a_late_counter_after_a_refused_set_is_no_deleted_key() {
+    let mut world = publishing(3);
+    world.acquire(Wait::Forever);
+    refuse_all(&mut world);
+    free(&mut world, 0);
+    free(&mut world, 1);
+    let plain = claims(&mut world);
+    for index in [0, 1, 2] {
+        world.answer(index, &plain[0], held(0));
+        world.answer(index, &plain[1], Said::Done);
+        refuse_all(&mut world);
+    }
+    free(&mut world, 0);
+    free(&mut world, 2);
+    assert!(asks_by(&mut world, 200));
+    let command = world.last.clone().unwrap();
+    world.answer(0, &command, Said::Done);
+    world.answer(2, &command, Said::Done);
+    acquired(world.event());
 }
 
 /// A frozen node soon gets no more acquires. If it still got a release for each lock, these would fill the client.
