@@ -398,7 +398,7 @@ fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() 
     announce(&mut admin, &new);
     let began = Instant::now();
     wait_until("the client has left the old primary", || {
-        client.nodes()[0].problem.is_some()
+        client.nodes().iter().all(|node| node.problem.is_some())
     });
     // after some seconds, the sentinel makes the old primary close its connections
     let waited = began.elapsed();
