@@ -52,7 +52,8 @@ impl ClientId {
 /// The value that a node stores for a lock: the client, and a number. Each round uses a new one, so that a late command can't
 /// affect a newer lock.
 ///
-/// As text it has 49 bytes: 32 hexadecimal digits, a dash, 16 hexadecimal digits.
+/// As text it has 44 bytes: the client in 32 hexadecimal digits, a dash, and the number in 11 digits of base 32 (`0-9a-v`). Redis
+/// stores a longer string in two allocations instead of one, which makes a lock a twentieth more expensive.
 ///
 /// ```
 /// use quorlock_core::{ClientId, Owner};
@@ -61,7 +62,7 @@ impl ClientId {
 /// getrandom::fill(&mut random)?;
 /// let owner = Owner::new(ClientId::from_random(random), 7);
 /// let client = u128::from_be_bytes(random);
-/// assert_eq!(owner.to_string(), format!("{client:032x}-{:016x}", 7));
+/// assert_eq!(owner.to_string(), format!("{client:032x}-{:011}", 7));
 /// # Ok::<_, getrandom::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,14 +73,16 @@ pub struct Owner {
 
 impl Owner {
     /// The length of the text in bytes.
-    pub const LEN: usize = 49;
+    pub const LEN: usize = 44;
 
     /// The owner that marks a finished job; see [`CoreClient::finish`](crate::CoreClient::finish).
     pub const DONE: Self = Self::new(ClientId(*b"quorlock: done. "), 0);
 
-    /// The owner of a client's round with this number.
+    /// The owner of a client's round with this number. Only its lowest 55 bits count: at a million rounds a second, they last for a
+    /// thousand years.
     #[must_use]
     pub const fn new(client: ClientId, number: u64) -> Self {
+        let number = number % (1 << 55);
         Self { client, number }
     }
 
@@ -94,7 +97,7 @@ impl Owner {
     pub fn from_text(text: &[u8]) -> Option<Self> {
         let (client, number) = core::str::from_utf8(text).ok()?.split_once('-')?;
         let client = ClientId(u128::from_str_radix(client, 16).ok()?.to_be_bytes());
-        let owner = Self::new(client, u64::from_str_radix(number, 16).ok()?);
+        let owner = Self::new(client, u64::from_str_radix(number, 32).ok()?);
         (owner.text() == *text).then_some(owner)
     }
 
@@ -102,26 +105,21 @@ impl Owner {
     #[must_use]
     pub fn text(self) -> [u8; Self::LEN] {
         let mut text = [b'-'; Self::LEN];
-        let mut write = |at: usize, bytes: &[u8]| {
-            for (index, word) in bytes.as_chunks().0.iter().enumerate() {
-                let digits = text
-                    .get_mut(at + 8 * index..)
-                    .and_then(<[u8]>::first_chunk_mut);
-                if let Some(digits) = digits {
-                    *digits = hex(*word);
-                }
-            }
-        };
-        write(0, &self.client.0);
-        write(33, &self.number.to_be_bytes());
+        let words = self.client.0.as_chunks().0;
+        for (digits, word) in text.as_chunks_mut().0.iter_mut().zip(words) {
+            *digits = hex(*word);
+        }
+        for (place, digit) in text.iter_mut().rev().take(11).enumerate() {
+            let value = (self.number >> (5 * place) & 31) as u8;
+            *digit = value + if value < 10 { b'0' } else { b'a' - 10 };
+        }
         text
     }
 }
 
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let client = u128::from_be_bytes(self.client.0);
-        write!(f, "{client:032x}-{:016x}", self.number)
+        self.text().escape_ascii().fmt(f)
     }
 }
 

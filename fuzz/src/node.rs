@@ -51,8 +51,8 @@ const VALUES: [&[u8]; 12] = [
     b"-9223372036854775808",
     b"k",
     b"l",
-    &[b'1'; 66],
-    &[b'2'; 66],
+    &[b'1'; 61],
+    &[b'2'; 61],
 ];
 
 /// All names and values, and the text and digest of each script.

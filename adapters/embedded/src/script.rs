@@ -513,9 +513,9 @@ struct QueueEntry<'q> {
 }
 
 /// The length of a place.
-const PLACE_LENGTH: usize = 83;
+const PLACE_LENGTH: usize = 78;
 /// The length of the name of a waiting client.
-const WAITER_LENGTH: usize = 66;
+const WAITER_LENGTH: usize = 61;
 /// The most places in a queue.
 const MOST_PLACES: usize = 256;
 

@@ -169,7 +169,7 @@ mod tests {
         let early = waiter(999, 7);
         assert_eq!(
             early.escape_ascii().to_string(),
-            "0000000000000999-abababababababababababababababab-0000000000000007"
+            "0000000000000999-abababababababababababababababab-00000000007"
         );
         assert!(early < waiter(999, 8) && waiter(999, 8) < waiter(1_000, 1));
         assert!(waiter(1_000, 1) < waiter(1_700_000_000_000_000, 1));

@@ -2,7 +2,7 @@
 -- KEYS: lock [, armed key], queue [, counters]
 -- ARGV: see claim.lua; then the name of the waiter ('': it has no place and is behind all others), ms for which its place lasts
 -- {code, value, us} as in acquire.lua, and {-6, ms, us}: free, but an earlier waiter has a place for this long.
--- The queue is a text of at most 256 places of 83 bytes: the name of a waiter (66 bytes, in the order of their requests), ':', and
+-- The queue is a text of at most 256 places of 78 bytes: the name of a waiter (61 bytes, in the order of their requests), ':', and
 -- when the place ends (16 digits, us).
 local refusal = refuse_command(KEYS[2])
 if refusal then
@@ -22,11 +22,11 @@ local text = redis.call('GET', queue) or ''
 -- If an earlier waiter has a place, these become the name of the first one and the end of its place.
 local first, ends = waiter ~= '' and waiter, nil
 if not holder then
-  for at = 1, #text, 83 do
-    local other = string.sub(text, at, at + 65)
+  for at = 1, #text, 78 do
+    local other = string.sub(text, at, at + 60)
     if not first or other < first then
       -- tonumber is slow, so it comes last
-      local till = tonumber(string.sub(text, at + 67, at + 82)) or 0
+      local till = tonumber(string.sub(text, at + 62, at + 77)) or 0
       if till > us then
         first, ends = other, till
       end
@@ -49,17 +49,17 @@ local own_end = us + tonumber(ARGV[9]) * 1000
 local digits = string.format('%016.0f', own_end)
 -- Waiters renew their places all the time. If each wrote the whole queue, 100 of them would send 2 MB a second to the replicas.
 local own = string.find(text, waiter, 1, true)
-if own and own % 83 == 1 and tonumber(redis.pcall('SETRANGE', queue, own + 66, digits)) then
+if own and own % 78 == 1 and tonumber(redis.pcall('SETRANGE', queue, own + 61, digits)) then
   if redis.call('PTTL', queue) < tonumber(ARGV[9]) then
     redis.call('PEXPIRE', queue, ARGV[9])
   end
   return answer
 end
 local places, last = {}, own_end
-for at = 1, #text, 83 do
-  local place = string.sub(text, at, at + 82)
-  local till = tonumber(string.sub(place, 68)) or 0
-  if till > us and string.sub(place, 1, 66) ~= waiter then
+for at = 1, #text, 78 do
+  local place = string.sub(text, at, at + 77)
+  local till = tonumber(string.sub(place, 63)) or 0
+  if till > us and string.sub(place, 1, 61) ~= waiter then
     places[#places + 1] = place
     last = math.max(last, till)
   end

@@ -14,9 +14,9 @@ if holder then
 end
 local text = redis.call('GET', KEYS[2]) or ''
 local places, last, first, left = {}, us, nil, false
-for at = 1, #text, 83 do
-  local place = string.sub(text, at, at + 82)
-  local waiter, till = string.sub(place, 1, 66), tonumber(string.sub(place, 68)) or 0
+for at = 1, #text, 78 do
+  local place = string.sub(text, at, at + 77)
+  local waiter, till = string.sub(place, 1, 61), tonumber(string.sub(place, 63)) or 0
   if waiter == ARGV[2] then
     left = true
   elseif till > us then

@@ -45,7 +45,7 @@ pub const ACQUIRE: Script = Script {
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "4e409a6ed764d80494bfb4760a3a8249f3b05f81",
+    sha: "95276fa3dc96251218031bc36aca79915a26cf4d",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "d9824e9902a2a115700fe0bba2c39e5c604dd8e9",
+    sha: "3404e7dcba06b662abafee1d503538938aa561d1",
     text: include_str!("release_fair.lua"),
 };
 

@@ -342,7 +342,7 @@ fn a_killed_waiter_at_the_front_delays_the_queue_only_briefly() {
 
 /// Waits until `count` waiters are in the queue of the lock.
 fn until_queued(server: &Server, count: i64) {
-    const BYTES: i64 = 83;
+    const BYTES: i64 = 78;
     let mut connection = Connection::to(server);
     let limit = Instant::now() + Duration::from_secs(5);
     loop {

@@ -152,7 +152,7 @@ mod key_step_tests {
     /// The key of a client's first round. It expires in this many milliseconds.
     fn key(life: usize, left: Option<i64>) -> KeyValue {
         KeyValue {
-            value: Some(format!("{life:032x}-{:016x}", 1).into()),
+            value: Some(format!("{life:032x}-{:011}", 1).into()),
             expires: left.map(|left| NOW + left),
         }
     }
@@ -244,7 +244,7 @@ mod all_step_tests {
     /// Keys as letters: `m` belongs to the client, `a` to another owner, `f` is free.
     fn keys(letters: &str) -> Vec<Option<KeyValue>> {
         let look = |life: usize| KeyValue {
-            value: Some(format!("{life:032x}-{:016x}", 1).into()),
+            value: Some(format!("{life:032x}-{:011}", 1).into()),
             expires: Some(1),
         };
         let key = |letter| match letter {

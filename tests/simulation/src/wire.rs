@@ -42,7 +42,7 @@ impl OwnerName {
         Self::parse(&owner.text()).expect("an owner of a simulated client")
     }
 
-    /// Reads 32 hexadecimal digits, a dash and 16 more digits. Numbers of a simulation are small, so the last digits are enough.
+    /// Reads 32 hexadecimal digits, a dash and 11 digits of base 32. Numbers of a simulation are small, so the last digits are enough.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         if text.len() != Owner::LEN || text[32] != b'-' {
             return None;
@@ -51,23 +51,16 @@ impl OwnerName {
             return Some(Self::DONE);
         }
         Some(Self {
-            life: last_digits(&text[..32])?,
-            round: last_digits(text)?,
+            life: last_digits(&text[..32], 16)?,
+            round: last_digits(text, 32)?,
         })
     }
 }
 
-/// The number in the last eight hexadecimal digits.
-fn last_digits(text: &[u8]) -> Option<usize> {
-    let mut digits = text.last_chunk::<8>()?.iter();
-    digits.try_fold(0, |number, digit| {
-        let digit = match digit {
-            b'0'..=b'9' => digit - b'0',
-            b'a'..=b'f' => digit - b'a' + 10,
-            _ => return None,
-        };
-        Some((number << 4) | usize::from(digit))
-    })
+/// The number in the last eight digits.
+fn last_digits(text: &[u8], base: u32) -> Option<usize> {
+    let digits = str::from_utf8(text.last_chunk::<8>()?).ok()?;
+    usize::from_str_radix(digits, base).ok()
 }
 
 /// The purpose of a request.

@@ -8,7 +8,7 @@ use quorlock_tests::turn;
 use super::support::{Marks, Running, assert_empty, run_on, wait_until};
 
 /// The size of a place in a queue.
-const PLACE: i64 = 83;
+const PLACE: i64 = 78;
 
 fn queued(server: &Server) -> i64 {
     let mut connection = Connection::to(server);

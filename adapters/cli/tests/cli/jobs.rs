@@ -286,7 +286,7 @@ fn a_lock_is_taken_away_from_a_dead_holder() {
     let job = ["--every", "1h", "nightly", "true"];
     assert_eq!(outcome(run_on(&urls, &job)).code(), 0);
     for server in fleet.iter() {
-        let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
+        let owner = format!("{:032x}-{:011}", 1_u128 << 100, 7);
         Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
     }
     let began = Instant::now();

@@ -149,7 +149,7 @@ fn the_list_asks_once_for_holders_that_are_gone() {
     let mut connection = Connection::to(&fleet[0]);
     // more locks than `list` reads at a time
     for number in 1_000..2_100 {
-        let owner = format!("{}-{}", number.to_string().repeat(8), "0".repeat(16));
+        let owner = format!("{}-{}", number.to_string().repeat(8), "0".repeat(11));
         connection.call(&["SET", &format!("key-{number}"), &owner, "PX", "600000"]);
     }
     assert_eq!(list(&fleet, &[]).stdout.lines().count(), 1_100);
@@ -202,7 +202,7 @@ fn each_change_of_a_lock_is_a_line() {
 pub(crate) fn hold_as(server: &Server, name: &str, digit: &str) -> Connection {
     let mut holder = Connection::to(server);
     holder.order(&["CLIENT", "SETNAME", &format!("{name}@{}", digit.repeat(8))]);
-    holder.order(&["SET", "key", &format!("{}-{:016}", digit.repeat(32), 1)]);
+    holder.order(&["SET", "key", &format!("{}-{:011}", digit.repeat(32), 1)]);
     holder
 }
 
@@ -233,7 +233,7 @@ fn the_name_of_a_former_holder_that_is_gone_is_forgotten() {
     drop(first);
     let mut second = hold_as(&fleet[0], "orders", "b");
     thread::sleep(Duration::from_secs(1));
-    second.order(&["SET", "key", &format!("{}-{:016}", "a".repeat(32), 1)]);
+    second.order(&["SET", "key", &format!("{}-{:011}", "a".repeat(32), 1)]);
     thread::sleep(Duration::from_secs(1));
     watch.signal(Signal::INT);
     let told = watch.finish().stdout;
@@ -364,7 +364,7 @@ fn a_user_that_may_only_read_sees_the_locks() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let mut connection = Connection::to(&fleet[0]);
-    let owner = format!("{:032x}-{:016x}", 1, 7);
+    let owner = format!("{:032x}-{:011}", 1, 7);
     connection.order(&["SET", "key", &owner, "PX", "60000"]);
     let rights = "ACL SETUSER default -@all ~* +@read +@connection +@scripting +info +time";
     connection.order(&rights.split(' ').collect::<Vec<_>>());

@@ -372,7 +372,7 @@ fn unlock_says_why_it_fails_on_a_full_server() {
 
 /// Gives `key` an owner, and returns a proxy that delays each direction by `delay`.
 fn hold_key_far_away(server: &Server, delay: Duration) -> Proxy {
-    let owner = format!("{:032x}-{:016x}", 1_u128 << 100, 7);
+    let owner = format!("{:032x}-{:011}", 1_u128 << 100, 7);
     Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
     let proxy = Proxy::start(server.address());
     proxy.switch_both(Link::Delay(delay));

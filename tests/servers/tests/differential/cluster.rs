@@ -200,10 +200,10 @@ const READS: [&str; 6] = [
 fn spelled(command: &str, case: usize) -> String {
     let word = |word: &str| match word {
         "-" => String::new(),
-        "FIRST" => "1".repeat(66),
-        "WAITING" => "2".repeat(66),
-        "PLACE" => "2".repeat(66) + ":9000000000000000",
-        "LAST" => "3".repeat(66),
+        "FIRST" => "1".repeat(61),
+        "WAITING" => "2".repeat(61),
+        "PLACE" => "2".repeat(61) + ":9000000000000000",
+        "LAST" => "3".repeat(61),
         _ => word.replace('@', &format!("{{{TAG}}}{case}")),
     };
     let words: Vec<String> = command.split(' ').map(word).collect();

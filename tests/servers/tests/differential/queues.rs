@@ -13,7 +13,7 @@ use crate::pair::{Command, Pair, Twins};
 use crate::scene::Scene;
 
 /// The length of one place in the text of a queue.
-const PLACE: usize = 83;
+const PLACE: usize = 78;
 const CHANNEL: &[u8] = b"lock:quorlock-free:{lock}";
 /// Waiters, numbered by the time at which they came.
 const WAITERS: u64 = 4;
@@ -21,7 +21,7 @@ const WAITERS: u64 = 4;
 /// The place of a waiter, as a client writes it. Lower numbers came earlier.
 fn turn(number: u64) -> Vec<u8> {
     format!(
-        "{:016}-{:032x}-{:016x}",
+        "{:016}-{:032x}-{:011}",
         1_700_000_000_000_000 + number,
         7,
         number
