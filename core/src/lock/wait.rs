@@ -35,7 +35,8 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 const DURING_SPLIT_VOTE: u32 = 100;
 
 /// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Without this
-/// limit, the waiters would then take the long pause after each release, and the last holder would always win.
+/// limit, the waiters would then take the long pause after each release, and the last holder would always win. No pause after a
+/// message is longer than this.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
