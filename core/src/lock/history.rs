@@ -20,8 +20,8 @@ pub(super) const SLOW_NODE: Duration = Duration::from_millis(400);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct History {
     pub(crate) contention: Contention,
-    /// When the first lost round began.
-    pub(super) first_lost: Option<Instant>,
+    /// When the first round began that met another owner.
+    pub(super) blocked_since: Option<Instant>,
     /// The last lost round.
     pub(super) last_round: Option<Round>,
     pub(super) refusals: Refusals,
@@ -42,7 +42,7 @@ pub(crate) struct History {
 impl History {
     pub(super) const NONE: Self = Self {
         contention: Contention::NONE,
-        first_lost: None,
+        blocked_since: None,
         last_round: None,
         refusals: Refusals::NONE,
         unavailable: Refusals::NONE,
@@ -55,7 +55,9 @@ impl History {
 
     /// Keeps a round that another one will follow, and why nodes could not vote in it.
     pub(super) fn note_round(&mut self, cx: &Context, round: Round) {
-        self.first_lost.get_or_insert(round.started);
+        if !round.held_on().is_empty() {
+            self.blocked_since.get_or_insert(round.started);
+        }
         self.last_round = Some(round);
         self.unavailable = Refusals::NONE;
         for (node, problem) in cx.nodes.problems(round.failed, cx.now) {

@@ -35,8 +35,9 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 const DURING_SPLIT_VOTE: u32 = 100;
 
 /// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Without this
-/// limit, the waiters would then take the long pause after each release, and the last holder would always win. No pause after a
-/// message is longer than this.
+/// limit, the waiters would then take the long pause after each release, and the last holder would always win.
+///
+/// This is also the limit for the long pause.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Messages may start this many rounds of a waiter for several keys without a pause between them.
@@ -342,9 +343,9 @@ impl Acquisition {
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
 
-    /// The time from the first lost round to the open one. It does not include the time in a key queue.
+    /// How long other owners have kept this lock waiting, up to the start of the open round.
     pub(crate) fn waited_for_others(&self) -> Duration {
-        match (&self.state, self.history().first_lost) {
+        match (&self.state, self.history().blocked_since) {
             (State::Acquiring(round), Some(since)) => round.started.duration_since(since),
             _ => Duration::ZERO,
         }

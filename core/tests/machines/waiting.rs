@@ -326,6 +326,19 @@ fn the_time_behind_a_lock_of_the_same_client_is_part_of_its_turn() {
 }
 
 #[test]
+fn a_round_that_meets_no_other_owner_is_part_of_a_turn() {
+    let mut world = after_a_rival();
+    hold_until(&mut world, 40);
+    world.acquire(Wait::Forever);
+    let command = world.command(Operation::Acquire);
+    world.run_to(90);
+    world.answer(0, &command, Said::TokenTooLow(7));
+    hold_until(&mut world, 120);
+    world.acquire(Wait::Forever);
+    world.no_command();
+}
+
+#[test]
 fn a_turn_ends_although_the_subscription_has_ended_before() {
     let mut world = after_a_rival();
     hold_until(&mut world, 300);
