@@ -78,8 +78,8 @@ impl Owner {
     /// The owner that marks a finished job; see [`CoreClient::finish`](crate::CoreClient::finish).
     pub const DONE: Self = Self::new(ClientId(*b"quorlock: done. "), 0);
 
-    /// The owner of a client's round with this number. Only its lowest 55 bits count: at a million rounds a second, they last for a
-    /// thousand years.
+    /// The owner of a client's round with this number. Only its lowest 55 bits count: at a million rounds a second, that is
+    /// enough for a thousand years.
     #[must_use]
     pub const fn new(client: ClientId, number: u64) -> Self {
         let number = number % (1 << 55);

@@ -339,7 +339,8 @@ impl PendingRelease {
         self.unsent.insert(node);
     }
 
-    /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses.
+    /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses. The release
+    /// of a mark is dropped instead, also if the other node is not connected.
     pub(crate) fn redirect(
         &mut self,
         now: Instant,
