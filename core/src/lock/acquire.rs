@@ -410,8 +410,8 @@ impl Acquisition {
 
     /// Asks nodes without a script if that is possible, and returns these nodes.
     ///
-    /// Only a lock that expects no rivals does this, in its first round or after a message. With plain commands, two clients might
-    /// outbid each other without end. So a lock that loses after a message expects a rival, and uses the script next time.
+    /// With plain commands, two clients might outbid each other without end. So only a lock that expects no rivals uses them: in its
+    /// first round, or after a message. If it loses after a message, it expects a rival.
     fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
@@ -455,6 +455,10 @@ impl Acquisition {
         attempt: u32,
         answer: RoundAnswer,
     ) -> Next {
+        if matches!(answer, RoundAnswer::Set(Ok(false))) {
+            // otherwise the `ZADD` behind this `SET` could look like the grant of a deleted key
+            self.expect_no_release(node.into());
+        }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
         let answer = match answer {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
@@ -481,12 +485,8 @@ impl Acquisition {
         }
         match answer {
             Ok(true) => self.on_vote(cx, node, attempt, Ok(AcquireReply::Granted)),
-            // The round is over, and the node has given no reason for its refusal. If its `ZADD` succeeds, that must not look
-            // like a deleted key.
-            Ok(false) => {
-                self.expect_no_release(node.into());
-                Next::Stay
-            }
+            // the round is over, and the node has given no reason for its refusal
+            Ok(false) => Next::Stay,
             Err(error) => self.on_vote(cx, node, attempt, Err(error)),
         }
     }

@@ -38,6 +38,14 @@ impl Contention {
         self.woken && self.rivals == 0
     }
 
+    /// What the next lock in a key queue inherits. No message has woken that lock.
+    pub(crate) const fn for_next_lock(self) -> Self {
+        Self {
+            woken: false,
+            ..self
+        }
+    }
+
     /// Learns the number of rivals from the outcome of a round.
     pub(crate) fn learn(&mut self, outcome: Decision) {
         let woken = core::mem::take(&mut self.woken);

@@ -197,7 +197,7 @@ impl KeyQueues {
                 self.tidy(locks, cx, queue_id?);
                 return None;
             }
-            queue.contention = acquisition.history().contention;
+            queue.contention = acquisition.history().contention.for_next_lock();
         }
         queue.front = None;
         queue_id

@@ -647,24 +647,44 @@ fn waiters_that_wake_together_propose_different_tokens() {
 /// A rival wins two nodes. The third one is slow, and still has the key of the holder before.
 #[test]
 fn a_late_counter_after_a_refused_set_is_no_deleted_key() {
-    let mut world = publishing(3);
-    world.acquire(Wait::Forever);
+    for is_set_late in [true, false] {
+        let mut world = publishing(3);
+        world.acquire(Wait::Forever);
+        refuse_all(&mut world);
+        free(&mut world, 0);
+        free(&mut world, 1);
+        let plain = claims(&mut world);
+        if !is_set_late {
+            world.answer(2, &plain[0], held(0));
+            world.command(Operation::Acquire);
+        }
+        for index in [0, 1, 2] {
+            if index < 2 || is_set_late {
+                world.answer(index, &plain[0], held(0));
+            }
+            world.answer(index, &plain[1], Said::Done);
+            refuse_all(&mut world);
+        }
+        free(&mut world, 0);
+        free(&mut world, 2);
+        assert!(asks_by(&mut world, 200));
+        let command = world.last.clone().unwrap();
+        world.answer(0, &command, Said::Done);
+        world.answer(2, &command, Said::Done);
+        acquired(world.event());
+    }
+}
+
+#[test]
+fn a_woken_waiter_that_gives_up_does_not_make_the_next_lock_a_woken_one() {
+    let mut world = publishing(1);
+    let lock = world.acquire(Wait::Forever);
     refuse_all(&mut world);
     free(&mut world, 0);
-    free(&mut world, 1);
-    let plain = claims(&mut world);
-    for index in [0, 1, 2] {
-        world.answer(index, &plain[0], held(0));
-        world.answer(index, &plain[1], Said::Done);
-        refuse_all(&mut world);
-    }
-    free(&mut world, 0);
-    free(&mut world, 2);
-    assert!(asks_by(&mut world, 200));
-    let command = world.last.clone().unwrap();
-    world.answer(0, &command, Said::Done);
-    world.answer(2, &command, Said::Done);
-    acquired(world.event());
+    world.set.cancel(world.now, lock);
+    claims(&mut world);
+    world.acquire(Wait::Try);
+    world.command(Operation::Acquire);
 }
 
 /// A frozen node soon gets no more acquires. If it still got a release for each lock, these would fill the client.
