@@ -415,14 +415,14 @@ impl Acquisition {
     fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
-        let is_woken_alone = self.history().is_woken_alone();
+        let expects_no_rivals = is_first || self.history().is_woken_alone();
         let State::Acquiring(round) = &mut self.state else {
             return NodeSet::EMPTY;
         };
         let needs_script = self.request.keys.are_several()
             || self.request.adopts.is_some()
             || self.places.is_some();
-        if !(is_first || is_woken_alone) || needs_script {
+        if !expects_no_rivals || needs_script {
             return NodeSet::EMPTY;
         }
         let claim = round.claim(ttl, None);

@@ -191,13 +191,12 @@ impl Table {
                 return None;
             };
             let acquisition = acquisitions.get(slot)?;
-            let (contention, waited) = (
-                acquisition.history().contention,
-                acquisition.waited_for_others(),
-            );
+            let contention = acquisition.history().contention;
+            let queue = entry.position.queue();
+            let for_queue = queue.map(|it| (it, contention, acquisition.waited_for_others()));
             entry.phase = Phase::Granted(acquisition.lease(cx, validity)?);
             acquisitions.remove(slot);
-            Some((entry.position.queue()?, contention, waited))
+            for_queue
         })
     }
 
