@@ -152,6 +152,9 @@ fn has_broken_scheme(text: &str) -> bool {
     }
 }
 
+/// The signs that begin a parameter, here or in the formats of other Redis clients.
+const BEFORE_PARAMETER: [char; 4] = ['?', '&', ',', ';'];
+
 /// Whether the text has a parameter with a user name or a password, in our form or in that of another Redis client.
 fn has_login_parameter(text: &str) -> bool {
     const NAMES: [&str; 6] = [
@@ -163,10 +166,7 @@ fn has_login_parameter(text: &str) -> bool {
         "username=",
     ];
     let text = text.to_ascii_lowercase();
-    let mut parameters = text
-        .split(['?', '&', ',', ';'])
-        .skip(1)
-        .map(str::trim_start);
+    let mut parameters = text.split(BEFORE_PARAMETER).skip(1).map(str::trim_start);
     parameters.any(|it| NAMES.iter().any(|name| it.starts_with(name)))
 }
 
@@ -501,7 +501,7 @@ fn redacted(url: &str) -> String {
         {
             ("", rest)
         }
-        Some((before, _)) if before.contains(['?', '&', ',', ';']) && before.contains('=') => {
+        Some((before, _)) if before.contains(BEFORE_PARAMETER) && before.contains('=') => {
             ("***", "")
         }
         Some((_, rest)) => ("***@", rest),
