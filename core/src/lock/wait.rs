@@ -84,8 +84,7 @@ impl Acquisition {
             free_in: Some(free_in),
         } = reason
         {
-            let margin = AFTER_EXPIRY + cx.random.jitter(retry.first);
-            let mut until_free = free_in;
+            let margin = expiry_margin(cx);
             if self.can_rely_on_messages(cx, held_on) {
                 // the owner may have a shorter lease than we want
                 let (own, seen) = (
@@ -95,9 +94,11 @@ impl Acquisition {
                 let lease = seen.lease().map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
                 // `free_in` counts a node as failed if the round did not wait for its grant
-                until_free = free_in.min(self.until_expiry(cx, held_on).unwrap_or(free_in));
+                if let Some(left) = self.until_expiry(cx, held_on) {
+                    pause = pause.min(left + margin);
+                }
             }
-            pause = pause.min(until_free + margin);
+            pause = pause.min(free_in + margin);
         }
         // a waiter renews its places in the queues by asking again
         match self.places.filter(|it| it.queue.waiter.is_some()) {
@@ -197,7 +198,7 @@ impl Acquisition {
                 let Some(left) = self.until_expiry(cx, held_on) else {
                     return Next::Stay;
                 };
-                cx.now + left + AFTER_EXPIRY + cx.random.jitter(cx.config.timing.retry.first)
+                cx.now + left + expiry_margin(cx)
             } else {
                 // A message may never come: we have no subscription on a node, or a late node has no key to release.
                 cx.now + cx.random.jitter(cx.config.timing.retry.longest)
@@ -409,6 +410,11 @@ impl Acquisition {
             Wait::Forever | Wait::Until(_) => self.start_round(cx),
         }
     }
+}
+
+/// How long after the end of another owner's lease a waiter asks. The random part keeps waiters apart.
+fn expiry_margin(cx: &mut Context) -> Duration {
+    AFTER_EXPIRY + cx.random.jitter(cx.config.timing.retry.first)
 }
 
 /// When a waiter asks again if only some nodes have named it. The others may soon name it as well, may not know it, or may name a
