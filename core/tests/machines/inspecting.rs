@@ -7,7 +7,7 @@ use quorlock_core::{
     event::{Holder, Inspected},
 };
 
-use crate::support::{World, at, config, failed, millis, node};
+use crate::support::{Said, World, at, config, failed, millis, node};
 
 fn stored(owner: &'static str) -> StoredLock {
     StoredLock {
@@ -182,10 +182,7 @@ fn the_mark_of_a_job_is_unlocked_now_or_never() {
     world.set.unlock(world.now, "key", Owner::DONE).unwrap();
     let command = world.command(Operation::Release);
     world.answer(0, &command, failed("LOADING the dataset"));
-    let lost = Answer::Release(Err(CommandError::ConnectionLost));
-    world
-        .set
-        .handle_answer(world.now, node(1), command.id, lost);
+    world.answer(1, &command, Said::ConnectionLost);
     world.down(1);
     world.ready(1);
     world.ready(2);

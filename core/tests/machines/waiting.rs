@@ -145,9 +145,9 @@ fn a_waiter_asks_again_if_it_needs_only_the_vote_of_a_late_node() {
     assert!(asks_by(&mut world, LEFT + 300));
 }
 
-/// A waiter whose rounds take `round` ms. In each call, all nodes refuse it, and then these nodes report the release. The call
-/// returns how long the waiter pauses, in ms.
-fn pauses_after_releases(round: u64) -> impl FnMut(&[usize]) -> u64 {
+/// A waiter whose rounds take `round` ms. In each call, all nodes refuse it for `left` ms, and then these nodes report the
+/// release. The call returns how long the waiter pauses, in ms.
+fn pauses_after_releases(round: u64, left: u64) -> impl FnMut(&[usize]) -> u64 {
     let mut world = waiting(3);
     let mut now = LEFT + 8;
     assert!(asks_by(&mut world, now));
@@ -155,7 +155,7 @@ fn pauses_after_releases(round: u64) -> impl FnMut(&[usize]) -> u64 {
         let command = world.last.clone().unwrap();
         now += round;
         pass(&mut world, now);
-        world.answer_all(&command, &held(10 * TTL));
+        world.answer_all(&command, &held(left));
         for index in reporting {
             free(&mut world, *index);
         }
@@ -168,7 +168,7 @@ fn pauses_after_releases(round: u64) -> impl FnMut(&[usize]) -> u64 {
 /// The first node has each key, but may not publish. So each release looks like a split vote whose winner has that node.
 #[test]
 fn a_waiter_stops_waiting_for_a_first_node_that_reports_no_releases() {
-    let mut pause_after_release = pauses_after_releases(1);
+    let mut pause_after_release = pauses_after_releases(1, TTL);
     let pauses: Vec<_> = (0..60).map(|_| pause_after_release(&[1, 2])).collect();
     assert!(pauses[..5].iter().sum::<u64>() > 100, "{pauses:?}");
     assert!(pauses[50..].iter().all(|it| *it < 20), "{pauses:?}");
@@ -179,7 +179,7 @@ fn a_waiter_stops_waiting_for_a_first_node_that_reports_no_releases() {
 
 #[test]
 fn a_waiter_on_a_slow_network_waits_at_most_a_second_for_the_first_node() {
-    let mut pause_after_release = pauses_after_releases(5);
+    let mut pause_after_release = pauses_after_releases(5, 10 * TTL);
     for _ in 0..30 {
         pause_after_release(&[0, 1, 2]);
         let pause = pause_after_release(&[1, 2]);

@@ -10,7 +10,9 @@ use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
-use crate::support::{Marks, Running, assert_empty, outcome, quorlock_on, run_on, run_script};
+use crate::support::{
+    Marks, Running, assert_empty, hold_key, outcome, quorlock_on, run_on, run_script,
+};
 
 /// A job that runs until the test removes its file.
 const UNTIL_TOLD: &str = "touch running; while [ -e running ]; do sleep 0.02; done";
@@ -286,8 +288,7 @@ fn a_lock_is_taken_away_from_a_dead_holder() {
     let job = ["--every", "1h", "nightly", "true"];
     assert_eq!(outcome(run_on(&urls, &job)).code(), 0);
     for server in fleet.iter() {
-        let owner = format!("{:032x}-{:011}", 1_u128 << 100, 7);
-        Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
+        hold_key(server);
     }
     let began = Instant::now();
     let waiter = thread::spawn({

@@ -9,7 +9,7 @@ use quorlock_tests::{on_each_make, ports, turn};
 use serde_json::Value;
 
 use super::observed::hold_as;
-use super::support::{Marks, Outcome, outcome, quorlock_on, run_on, run_script};
+use super::support::{Marks, Outcome, hold_key, outcome, quorlock_on, run_on, run_script};
 
 fn status(urls: &[String], arguments: &[&str]) -> Outcome {
     outcome(quorlock_on("status", urls, arguments))
@@ -343,7 +343,7 @@ fn the_list_of_a_young_node_may_be_incomplete() {
 fn the_list_does_not_take_the_word_of_a_young_node_that_a_lock_is_free() {
     let _turn = turn::take();
     let fleet = Fleet::start(2);
-    drop(hold_key_far_away(&fleet[0], Duration::ZERO));
+    hold_key(&fleet[0]);
     // these two servers leave their quarantine
     std::thread::sleep(Duration::from_secs(3));
     let young = Server::start_young(&Options::new());
@@ -372,8 +372,7 @@ fn unlock_says_why_it_fails_on_a_full_server() {
 
 /// Gives `key` an owner, and returns a proxy that delays each direction by `delay`.
 fn hold_key_far_away(server: &Server, delay: Duration) -> Proxy {
-    let owner = format!("{:032x}-{:011}", 1_u128 << 100, 7);
-    Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
+    hold_key(server);
     let proxy = Proxy::start(server.address());
     proxy.switch_both(Link::Delay(delay));
     proxy

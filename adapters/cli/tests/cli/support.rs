@@ -298,3 +298,9 @@ pub(crate) fn named(servers: &[Server], said: &str) -> usize {
     let names = servers.iter().map(|server| server.address().to_string());
     names.filter(|name| said.contains(name)).count()
 }
+
+/// Gives `key` an owner for a minute. No client renews or releases it.
+pub(crate) fn hold_key(server: &Server) {
+    let owner = format!("{:032x}-{:011}", 1_u128 << 100, 7);
+    Connection::to(server).order(&["SET", "key", &owner, "PX", "60000"]);
+}
