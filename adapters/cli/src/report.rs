@@ -361,21 +361,38 @@ pub(crate) fn unix_millis(span: Duration) -> u64 {
     u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Prints the lines of a `quorlock run`.
+/// Prints the lines of a `quorlock run` to stderr. All clones share one queue.
+///
+/// A thread of its own writes the lines. A full pipe blocks the writer, and the task that watches the lease must never
+/// block: the command could outlive the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
-    console: Console,
+    queue: SyncSender<Message>,
     json: bool,
     quiet: bool,
 }
 
+#[derive(Debug)]
+enum Message {
+    Line(Vec<u8>),
+    Written(Sender<()>),
+}
+
 impl Report {
-    pub(crate) const fn new(console: Console, json: bool, quiet: bool) -> Self {
-        Self {
-            console,
-            json,
-            quiet,
-        }
+    /// Starts the thread that writes to `out`.
+    ///
+    /// # Errors
+    /// The thread can't be started.
+    pub(crate) fn start(
+        out: impl Write + Send + 'static,
+        json: bool,
+        quiet: bool,
+    ) -> io::Result<Self> {
+        let (queue, receiver) = sync_channel(QUEUE);
+        thread::Builder::new()
+            .name("stderr".to_owned())
+            .spawn(move || write_all(&receiver, out))?;
+        Ok(Self { queue, json, quiet })
     }
 
     /// Queues a line. With `--quiet`, it drops lines that are not urgent.
@@ -383,16 +400,50 @@ impl Report {
         if self.quiet && !line.is_urgent {
             return;
         }
-        self.console.line(if self.json {
+        let text = if self.json {
             line.fields.to_string()
         } else {
             printable(&format!("quorlock: {}", line.text))
-        });
+        };
+        self.push((text + "\n").into_bytes());
     }
 
-    /// Blocks the thread until all lines are written, but not longer than `patience`.
-    pub(crate) fn settle(&self, patience: Duration) {
-        self.console.flush(patience);
+    /// Blocks the thread until all queued lines are written, but not longer than `patience`.
+    pub(crate) fn wait_until_written(&self, patience: Duration) {
+        let (written, wait) = channel();
+        if self.queue.try_send(Message::Written(written)).is_ok() {
+            // if stderr takes too long, the lines are lost
+            let _ = wait.recv_timeout(patience);
+        }
+    }
+
+    fn push(&self, line: Vec<u8>) {
+        // if the queue is full, the line is dropped
+        let _ = self.queue.try_send(Message::Line(line));
+    }
+}
+
+/// The log passes each line in one call.
+impl Write for Report {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.push(line.to_vec());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
+    // A write beyond `ulimit -f` raises this signal. It would look like one from outside, and be passed on to the command.
+    let _ = SigSet::from(SIGXFSZ).thread_block();
+    for message in queue {
+        match message {
+            // if stderr is closed, there is no other place for the error
+            Message::Line(line) => drop(out.write_all(&line)),
+            Message::Written(tell) => drop(tell.send(())),
+        }
     }
 }
 
@@ -469,89 +520,14 @@ fn utc(millis: u64) -> impl Display {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(millis))
 }
 
-/// A handle for writing to stderr. All clones share one queue.
-///
-/// A thread of its own writes the lines. A full pipe blocks the writer, and the task that watches the lease must never
-/// block: the command could outlive the lock.
-#[derive(Clone, Debug)]
-pub(crate) struct Console(SyncSender<Message>);
-
-#[derive(Debug)]
-enum Message {
-    Line(Vec<u8>),
-    Written(Sender<()>),
-}
-
-impl Console {
-    /// A console that writes to stderr.
-    ///
-    /// # Errors
-    /// The thread can't be started.
-    pub(crate) fn start() -> io::Result<Self> {
-        Self::over(io::stderr())
-    }
-
-    fn over(out: impl Write + Send + 'static) -> io::Result<Self> {
-        let (sender, receiver) = sync_channel(QUEUE);
-        thread::Builder::new()
-            .name("stderr".to_owned())
-            .spawn(move || write_all(&receiver, out))?;
-        Ok(Self(sender))
-    }
-
-    /// Queues a line. `line` has no line feed at its end.
-    fn line(&self, mut line: String) {
-        line.push('\n');
-        self.queue(line.into_bytes());
-    }
-
-    /// Blocks the thread until all queued lines are written, but not longer than `patience`.
-    fn flush(&self, patience: Duration) {
-        let (written, wait) = channel();
-        if self.0.try_send(Message::Written(written)).is_ok() {
-            // if stderr takes too long, the lines are lost
-            let _ = wait.recv_timeout(patience);
-        }
-    }
-
-    fn queue(&self, line: Vec<u8>) {
-        // if the queue is full, the line is dropped
-        let _ = self.0.try_send(Message::Line(line));
-    }
-}
-
-/// The log passes each line in one call.
-impl Write for Console {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.queue(line.to_vec());
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
-    // A write beyond `ulimit -f` raises this signal. It would look like one from outside, and be passed on to the command.
-    let _ = SigSet::from(SIGXFSZ).thread_block();
-    for message in queue {
-        match message {
-            // if stderr is closed, there is no other place for the error
-            Message::Line(line) => drop(out.write_all(&line)),
-            Message::Written(tell) => drop(tell.send(())),
-        }
-    }
-}
-
-/// Starts the log. `RUST_LOG` selects the lines. Without it, `-v`, `-vv` and `-vvv` select info, debug and trace, and the
-/// default is warnings, or errors if the command is `quiet`. The default leaves out warnings about nodes, because the
-/// [`Report`] has them.
+/// Starts the log. `RUST_LOG` selects the lines. Without it, `-v`, `-vv` and `-vvv` select info, debug and trace, and the default
+/// is warnings, or errors with `--quiet` or `--json`. The default leaves out warnings about nodes, because the [`Report`] has
+/// them.
 ///
 /// A `RUST_LOG` that is not valid gives only a warning, because it may be meant for the command.
-pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) {
+pub(crate) fn start_log(report: Report, verbose: u8) {
     let level = match verbose {
-        0 if quiet => "error",
+        0 if report.quiet || report.json => "error",
         0 => "warn,quorlock_driver::nodes=off",
         1 => "info",
         2 => "debug",
@@ -566,7 +542,7 @@ pub(crate) fn start_log(console: Console, verbose: u8, quiet: bool) {
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(false)
-        .with_writer(move || console.clone());
+        .with_writer(move || report.clone());
     // this fails only if a log exists, and nothing else starts one
     let _ = subscriber.try_init();
     if let Some(error) = error {
@@ -818,30 +794,33 @@ mod tests {
     #[test]
     fn lines_come_in_order() {
         let pipe = Pipe::default();
-        let console = Console::over(pipe.clone()).unwrap();
-        console.line("one".to_owned());
-        console.clone().write_all(b"two\n").unwrap();
-        console.line("three".to_owned());
-        console.flush(Duration::from_secs(10));
-        assert_eq!(*pipe.0.lock().unwrap(), b"one\ntwo\nthree\n");
+        let report = Report::start(pipe.clone(), false, false).unwrap();
+        report.say(&Line::new("one".to_owned(), Fields::default()));
+        report.clone().write_all(b"two\n").unwrap();
+        report.say(&Line::new("three".to_owned(), Fields::default()));
+        report.wait_until_written(Duration::from_secs(10));
+        assert_eq!(
+            *pipe.0.lock().unwrap(),
+            b"quorlock: one\ntwo\nquorlock: three\n"
+        );
     }
 
     #[test]
     fn a_full_pipe_does_not_block_the_caller() {
         let pipe = Pipe::default();
-        let console = Console::over(pipe.clone()).unwrap();
+        let report = Report::start(pipe.clone(), false, false).unwrap();
         let blocked = pipe.0.lock().unwrap();
         let start = Instant::now();
         for number in 0..QUEUE * 2 {
-            console.line(number.to_string());
+            report.say(&Line::new(number.to_string(), Fields::default()));
         }
-        console.flush(Duration::from_millis(20));
+        report.wait_until_written(Duration::from_millis(20));
         assert!(start.elapsed() < Duration::from_secs(5));
         drop(blocked);
         let mut lines = 0;
         // the thread empties the queue step by step; dropped lines never arrive
         while lines < QUEUE && start.elapsed() < Duration::from_secs(20) {
-            console.flush(Duration::from_secs(1));
+            report.wait_until_written(Duration::from_secs(1));
             lines = String::from_utf8(pipe.0.lock().unwrap().clone())
                 .unwrap()
                 .lines()

@@ -17,7 +17,7 @@ use crate::client::{Clients, block_on};
 use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{self, GroupKeys, Secrets};
-use crate::report::{self, Console, Report, start_log, unix_millis};
+use crate::report::{self, Report, start_log, unix_millis};
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
@@ -43,17 +43,16 @@ pub(crate) fn run(args: &RunArgs) -> Exit {
         Ok(signals) => signals,
         Err(error) => return report::end(Err(Failed::system("signals can't be caught", error))),
     };
-    let console = match Console::start() {
-        Ok(console) => console,
+    let report = match Report::start(std::io::stderr(), args.json, args.quiet) {
+        Ok(report) => report,
         Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
     };
-    let report = Report::new(console.clone(), args.json, args.quiet);
-    let ran = secrets.and_then(|secrets| start(args, &secrets, signals, console, &report));
+    let ran = secrets.and_then(|secrets| start(args, &secrets, signals, &report));
     let exit = ran.unwrap_or_else(|failed| {
         report.say(&report::failed(&failed));
         failed.exit
     });
-    report.settle(LAST_LINES);
+    report.wait_until_written(LAST_LINES);
     exit
 }
 
@@ -61,10 +60,9 @@ fn start(
     args: &RunArgs,
     secrets: &Secrets,
     signals: Signals,
-    console: Console,
     report: &Report,
 ) -> Result<Exit, Failed> {
-    start_log(console, args.verbose, args.quiet || args.json);
+    start_log(report.clone(), args.verbose);
     let (ttl, max) = (args.ttl(), args.nodes.max_ttl.as_duration());
     if ttl > max {
         let lease = match args.ticket {
@@ -141,7 +139,7 @@ async fn session(
             report.say(&report::acquired(client, part, &guard, until, embedded));
         }
     }
-    report.settle(FIRST_LINES);
+    report.wait_until_written(FIRST_LINES);
     let variables = variables(&guard, until);
     let ended = supervisor.run(args, variables, &guard, report).await;
     if let Ok(Ended::Lost(lost)) = &ended {
