@@ -330,7 +330,7 @@ impl Client {
     /// Whether the nodes belong to a Redis Cluster.
     #[must_use]
     pub fn is_cluster(&self) -> bool {
-        self.handle.state.is_cluster
+        self.handle.state.is_cluster()
     }
 
     /// The time by which this client counts leases and waits. Unlike the clock of the [runtime](Self::runtime), it goes on while

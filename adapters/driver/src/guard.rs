@@ -128,7 +128,7 @@ impl Guard {
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
             // the client's task has ended and reports nothing any more; a node may have renewed the lease just before that
-            let until = client.runtime.now() + client.drift.longest(client.max_ttl);
+            let until = client.runtime.now() + client.config.drift.longest(client.config.max_ttl);
             return Release::unknown(until, closed, client.names());
         };
         self.is_released = true;
@@ -147,7 +147,7 @@ impl Guard {
             errors: named(&names, errors),
             report: released.report,
             names,
-            is_cluster: client.is_cluster,
+            is_cluster: client.is_cluster(),
         }
     }
 
@@ -295,7 +295,7 @@ impl Guard {
     /// The text that the nodes store under the key.
     #[must_use]
     pub fn owner(&self) -> Owner {
-        Owner::new(self.handle.state.id, self.owner_number)
+        Owner::new(self.handle.state.config.client_id, self.owner_number)
     }
 
     /// The fencing token. It is larger than the token of every earlier holder, and renewals do not change it. Send it with
@@ -406,7 +406,9 @@ impl Future for LostFuture {
         loop {
             let now = this.client.now();
             let (cause, until, notice) = this.state.read(|progress| {
-                let notice = this.client.lost_notice.min(progress.longest_notice());
+                let notice = progress
+                    .longest_notice()
+                    .min(this.client.config.timing.lost_notice);
                 (progress.lost(now + notice), progress.valid_until, notice)
             });
             let clock = &this.client.clock;

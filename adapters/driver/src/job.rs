@@ -306,7 +306,7 @@ impl Job {
     }
 
     fn replication(&self) -> Option<Replication> {
-        self.request.handle.state.lock().core.config().replication
+        self.request.handle.state.config.replication
     }
 
     /// The pause between two looks for the mark. It is short enough to see each mark before it expires.
@@ -343,7 +343,7 @@ impl Job {
 
     /// The earliest end of marks that last for `left` from `asked` on. The server's clock may be faster than ours.
     fn marks_end(&self, asked: Instant, left: Duration) -> Instant {
-        let drift = self.request.handle.state.drift;
+        let drift = self.request.handle.state.config.drift;
         asked + left.saturating_sub(drift.over(left).max(left / 16))
     }
 

@@ -45,7 +45,7 @@ pub struct Request {
 impl Request {
     pub(crate) fn new(handle: Arc<Handle>, keys: Result<Keys, KeysError>) -> Self {
         Self {
-            ttl: DEFAULT_TTL.min(handle.state.max_ttl.as_duration()),
+            ttl: DEFAULT_TTL.min(handle.state.config.max_ttl.as_duration()),
             handle,
             keys,
             auto_extend: true,
@@ -148,7 +148,8 @@ impl Request {
             shard: self.handle.shard().cloned(),
             waited,
             needed: client.votes_needed,
-            nodes: client.voters,
+            // in a cluster, one node votes on a key, and the configuration has none
+            nodes: client.config.nodes.len().max(1),
             problems: Box::new([]),
             held_here: client.lock().core.holds_any(keys),
             had_ticket: self.adopts.is_some(),

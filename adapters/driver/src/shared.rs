@@ -16,8 +16,8 @@ use std::time::Instant as Monotonic;
 use bytes::Bytes;
 use quorlock_core::event::{Closed, Inspected};
 use quorlock_core::{
-    AcquireRequest, ClientId, CoreClient, Drift, Event, ExtendRequestError, InspectFor, Instant,
-    Keys, LockId, NodeSet, RequestError, Ttl, UnknownLock,
+    AcquireRequest, Config, CoreClient, Event, ExtendRequestError, InspectFor, Instant, Keys,
+    LockId, NodeSet, RequestError, Ttl, UnknownLock,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -77,12 +77,9 @@ impl Drop for Handle {
 pub(crate) struct ClientState {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) clock: CoreClock,
-    pub(crate) id: ClientId,
+    /// A copy of the core's configuration, which can be read without a mutex.
+    pub(crate) config: Config,
     pub(crate) votes_needed: usize,
-    /// The number of nodes that vote on a key.
-    pub(crate) voters: usize,
-    /// The nodes belong to a Redis Cluster, so their number may change.
-    pub(crate) is_cluster: bool,
     /// The TLS settings for the nodes of the cluster; `None` for connections without TLS.
     pub(crate) cluster_tls: Option<Tls>,
     /// Returns the credentials for each connection.
@@ -91,10 +88,6 @@ pub(crate) struct ClientState {
     pub(crate) inbox: Inbox,
     pub(crate) outcomes: Outcomes,
     pub(crate) relay: Relay,
-    /// How long before the end of validity a holder is told that its lock is lost.
-    pub(crate) lost_notice: Duration,
-    pub(crate) max_ttl: Ttl,
-    pub(crate) drift: Drift,
     pub(crate) changes: Watched<ClientChanges>,
     /// In the order of the core's nodes.
     connections: Mutex<Vec<Transport>>,
@@ -136,24 +129,17 @@ impl ClientState {
         connections: Vec<Transport>,
         votes_needed: usize,
     ) -> Self {
-        let config = core.config();
-        let is_cluster = config.cluster.is_some();
         Self {
             runtime,
             clock,
-            id: config.client_id,
+            config: core.config().clone(),
             votes_needed,
-            voters: if is_cluster { 1 } else { config.nodes.len() },
-            is_cluster,
             cluster_tls: None,
             provider: None,
             inbox: Inbox::default(),
             outcomes: Outcomes::default(),
             relay: Relay::default(),
             names: Mutex::new(names_of(&core)),
-            lost_notice: config.timing.lost_notice,
-            max_ttl: config.max_ttl,
-            drift: config.drift,
             changes: Watched::default(),
             connections: Mutex::new(connections),
             shared: Mutex::new(Shared {
@@ -171,6 +157,11 @@ impl ClientState {
                 ended: false,
             }),
         }
+    }
+
+    /// Whether the nodes belong to a Redis Cluster, so that their number may change.
+    pub(crate) const fn is_cluster(&self) -> bool {
+        self.config.cluster.is_some()
     }
 
     pub(crate) fn now(&self) -> Instant {

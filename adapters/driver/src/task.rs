@@ -67,8 +67,6 @@ const WATCH: Duration = Duration::from_secs(1);
 pub(crate) struct Driver {
     client: Arc<ClientState>,
     scratch: Box<[u8]>,
-    /// The size of the largest reply that the core accepts.
-    largest_reply: usize,
     alarm: Option<TaskTimer>,
     timer_thread: Option<TimerThread>,
     /// When the core wants to be called again.
@@ -125,14 +123,12 @@ impl Effects {
 
 impl Driver {
     pub(crate) fn new(client: Arc<ClientState>) -> Self {
-        let largest_reply = client.lock().core.config().decode_limits().frame;
         Self {
             timer_thread: client
                 .runtime
                 .wants_timer_thread()
                 .then(TimerThread::default),
             client,
-            largest_reply,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
             alarm: None,
             deadline: None,
@@ -274,7 +270,7 @@ impl Driver {
             }
         };
         effects.losses.append(&mut shared.losses);
-        if self.client.is_cluster && !effects.connections.is_empty() {
+        if self.client.is_cluster() && !effects.connections.is_empty() {
             self.client.learn_names(&shared.core);
         }
         if shared.core.knows_all_slots() != knew_all_slots {
@@ -317,7 +313,8 @@ impl Driver {
             return;
         };
         if let Some(address) = address {
-            place(connections, conn.node(), address, self.largest_reply);
+            let largest_reply = self.client.config.decode_limits().frame;
+            place(connections, conn.node(), address, largest_reply);
         }
         let (runtime, provider) = (&self.client.runtime, self.client.provider.as_ref());
         match (connections.get_mut(conn.node().index()), output) {
