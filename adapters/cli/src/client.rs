@@ -16,7 +16,7 @@ use quorlock_core::session::{Received, Session};
 use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_resp::{DecodeLimits, Value, encode};
 use quorlock_tokio::{
-    BuildError, Builder, Client, Fairness, Guard, Login, NodeStatus, NodeUrl, NodeWatch, Problem,
+    BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem,
     QuarantineCause, Request, RestartCheck, Runtime, Stream, Timing, TokioRuntime, Warning,
 };
 use tokio::task::JoinHandle;
@@ -168,14 +168,6 @@ impl Clients {
         self.all
             .iter()
             .flat_map(|(it, client)| it.keys.iter().map(|key| client.lock(key)))
-    }
-
-    /// The client that has this part of the lock.
-    pub(crate) fn of(&self, part: &Guard) -> Option<&Client> {
-        let shard = part.shard().map(|shard| &**shard);
-        let mut all = self.all.iter();
-        let found = all.find(|(keys, _)| keys.group.shard.as_deref() == shard);
-        found.map(|(_, client)| client)
     }
 
     /// Waits up to `patience` until all nodes have confirmed the releases. Returns the nodes that have not, and logs them with

@@ -14,8 +14,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use nix::sys::signal::{SIGXFSZ, SigSet};
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{
-    Client, FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release,
-    Verdict, Warning,
+    FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release, Verdict,
+    Warning,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -118,15 +118,9 @@ impl Display for Fields {
 
 /// A part of the lock was acquired. A lock without shards has one part. `until` is the end of validity of the whole lock.
 /// `embedded` says that the nodes run inside this process.
-pub(crate) fn acquired(
-    client: &Client,
-    part: &Guard,
-    whole: &MultiGuard,
-    until: u64,
-    embedded: bool,
-) -> Line {
+pub(crate) fn acquired(part: &Guard, whole: &MultiGuard, until: u64, embedded: bool) -> Line {
     let (keys, waited, grant) = (part.keys(), whole.waited(), part.grant());
-    let token = part.token().map(FencingToken::get);
+    let (client, token) = (part.client(), part.token().map(FencingToken::get));
     // the nodes that had granted when the quorum was complete
     let granted: Vec<&str> = grant.nodes.iter().collect();
     // in a cluster, only one of the nodes votes on a key
@@ -558,7 +552,7 @@ mod tests {
 
     use quorlock_embedded::{Incarnation, Server, ServerConfig};
     use quorlock_groups::MultiRequest;
-    use quorlock_tokio::{Quarantine, QuarantineCause};
+    use quorlock_tokio::{Client, Quarantine, QuarantineCause};
     use serde_json::json;
 
     use super::*;
@@ -662,13 +656,7 @@ mod tests {
         let (owner, token, rounds) = (guard.owner(), guard.token().unwrap(), guard.grant().rounds);
         let whole = MultiGuard::one(guard, Duration::from_micros(1_500));
         let most = millis(whole.remaining());
-        let line = acquired(
-            &client,
-            whole.parts().first().unwrap(),
-            &whole,
-            UNTIL,
-            false,
-        );
+        let line = acquired(whole.parts().first().unwrap(), &whole, UNTIL, false);
         let json = line.fields.to_string();
         let (_, rest) = json.split_once(r#""valid_for_ms":"#).unwrap();
         let (left, _) = rest.split_once(',').unwrap();

@@ -134,10 +134,8 @@ async fn session(
     let held_since = Instant::now();
     let until = unix_millis(guard.remaining());
     for part in guard.parts() {
-        if let Some(client) = clients.of(part) {
-            let embedded = args.embedded.is_some();
-            report.say(&report::acquired(client, part, &guard, until, embedded));
-        }
+        let embedded = args.embedded.is_some();
+        report.say(&report::acquired(part, &guard, until, embedded));
     }
     report.wait_until_written(FIRST_LINES);
     let variables = variables(&guard, until);

@@ -14,6 +14,7 @@ use quorlock_core::{
 use smallvec::SmallVec;
 
 use crate::events::{ClientEvent, Events, Metrics};
+use crate::guard::Guard;
 use crate::nodes::{NodeNames, NodeStatus, NotReady, named};
 use crate::request::Request;
 use crate::runtime::{self, Runtime};
@@ -447,6 +448,16 @@ pub struct LockStatus {
 
 impl Request {
     /// The client of this request.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        Client {
+            handle: Arc::clone(&self.handle),
+        }
+    }
+}
+
+impl Guard {
+    /// The client that holds this lock.
     #[must_use]
     pub fn client(&self) -> Client {
         Client {

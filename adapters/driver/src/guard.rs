@@ -36,7 +36,7 @@ use crate::shared::{ClientState, Handle};
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
-    handle: Arc<Handle>,
+    pub(crate) handle: Arc<Handle>,
     state: Arc<LockState>,
     // The facts of the grant. They are packed, because a program may hold many locks.
     owner_number: u64,
