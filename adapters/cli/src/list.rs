@@ -42,8 +42,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             let answers =
                 observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
             // a seed that is cut off may have given the client an old map of slots
-            let seeds = observer.ask_other_seeds(async |mut seed| cluster_error(&mut seed).await);
-            let (answers, seeds) = join(answers, seeds).await;
+            let (answers, seeds) = join(answers, observer.seeds_cut_off()).await;
             // several nodes have the same lock
             let (mut keys, mut unread) = (BTreeSet::new(), BTreeMap::new());
             for (node, answer) in answers {
@@ -52,11 +51,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                     Err(error) => _ = unread.insert(node, error.to_string()),
                 }
             }
-            unread.extend(
-                seeds
-                    .into_iter()
-                    .filter_map(|(seed, it)| Some((seed, it.ok()??))),
-            );
+            unread.extend(seeds);
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = if is_cluster { 1 } else { client.votes_needed() };

@@ -211,18 +211,16 @@ impl Observer {
         join_all(self.client.nodes().into_iter().map(ask_node)).await
     }
 
-    /// Like [`ask_all`](Self::ask_all), for the seeds of a cluster that the client does not use as nodes.
-    pub(crate) async fn ask_other_seeds<T, F: Future<Output = io::Result<T>>>(
-        &self,
-        ask: impl Fn(AdminConnection) -> F,
-    ) -> Vec<(String, io::Result<T>)> {
+    /// The names and errors of the seeds that are cut off from their cluster, among those that the client does not use as nodes.
+    pub(crate) async fn seeds_cut_off(&self) -> Vec<(String, String)> {
         let nodes = self.client.nodes();
         let is_other = |url: &&NodeUrl| nodes.iter().all(|node| node.name != url.name());
-        let ask_seed = async |url: &NodeUrl| {
-            let answer = self.open(url.clone()).and_then(&ask).await;
-            (url.name().to_owned(), answer)
+        let ask = async |url: &NodeUrl| {
+            let mut seed = self.open(url.clone()).await.ok()?;
+            Some((url.name().to_owned(), cluster_error(&mut seed).await.ok()??))
         };
-        join_all(self.urls.iter().filter(is_other).map(ask_seed)).await
+        let answers = join_all(self.urls.iter().filter(is_other).map(ask)).await;
+        answers.into_iter().flatten().collect()
     }
 
     /// Whether the primary that has answered for this lock says that its cluster is down.
