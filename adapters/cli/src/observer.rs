@@ -32,6 +32,8 @@ pub(crate) struct Observer {
     urls: Vec<NodeUrl>,
     secrets: Secrets,
     accept_eviction: bool,
+    /// When the first connections of the client time out, at the earliest.
+    gives_up_at: Option<Instant>,
     /// Longer than `patience`, because it includes the wait for sentinels that are frozen.
     connect_timeout: Duration,
     patience: Duration,
@@ -121,6 +123,8 @@ impl Observer {
             builder = builder.replicas(replication);
         }
         Ok(Self {
+            // this comes first, because the client connects on its own thread
+            gives_up_at: Instant::now().checked_add(timing.connect_timeout),
             client: start(builder)?,
             urls: group.nodes()?,
             secrets: secrets.clone(),
@@ -149,14 +153,14 @@ impl Observer {
     /// Waits for the nodes of a client that has just started, for most of `--wait`. If that is too short, it tells the user, and
     /// the command shows what the client knows.
     pub(crate) async fn connect_all(&self, args: &AskArgs) {
-        let (client, began) = (&self.client, Instant::now());
+        let client = &self.client;
         self.wait_for_nodes(args.wait.saturating_sub(self.patience))
             .await;
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-        let has_timed_out = began.elapsed() >= self.connect_timeout;
+        let has_timed_out = self.gives_up_at.is_some_and(|at| at <= Instant::now());
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(
                 "some hash slots have no primary, or the cluster announces no address for a primary, or this \
