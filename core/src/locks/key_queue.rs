@@ -41,9 +41,7 @@ pub(super) struct KeyQueue {
     pub(super) yields_until: Instant,
     /// What the last lock at the front has learned about other clients.
     pub(super) contention: Contention,
-    /// Whether the client wants a message when the key is released.
-    pub(super) is_subscribed: bool,
-    /// Nodes that send these messages.
+    /// Nodes that send a message when the key is released.
     pub(super) subscribed_on: NodeSet,
     /// Locks of several keys that get the messages about this key as well, in the order of their requests.
     pub(super) subscribers: BTreeSet<(Instant, Id)>,
@@ -57,8 +55,8 @@ pub(super) struct KeyQueues {
     pub(super) by_key: BTreeMap<Bytes, Id>,
     /// The number of locks that have joined a queue so far.
     order: u64,
-    /// The number of queues with a subscription.
-    pub(super) subscribed: usize,
+    /// The queues for which the client wants a message when the key is released.
+    pub(super) subscribed: BTreeSet<Id>,
     /// Nodes that have refused a subscription. They get no others before `ask_refusing_at`.
     pub(super) refusing: NodeSet,
     pub(super) ask_refusing_at: Instant,
@@ -161,7 +159,6 @@ impl KeyQueues {
                 turn_ends: None,
                 yields_until: Instant::ORIGIN,
                 contention: Contention::NONE,
-                is_subscribed: false,
                 subscribed_on: NodeSet::EMPTY,
                 subscribers: BTreeSet::new(),
             })
@@ -228,21 +225,7 @@ impl KeyQueues {
     /// Whether the client still subscribes to the first key of the lock at the front. If so, it has waited for this key lately.
     fn has_waited(&self, locks: &Table, id: Id) -> Option<bool> {
         let keys = locks.get(self.get(id)?.front?).keys()?;
-        Some(self.get(self.find(keys.first())?)?.is_subscribed)
-    }
-
-    /// Notes whether the client wants messages when the key is released.
-    pub(super) fn set_subscribed(&mut self, queue: Id, is_subscribed: bool) {
-        if let Some(queue) = self.queues.get_mut(queue)
-            && queue.is_subscribed != is_subscribed
-        {
-            queue.is_subscribed = is_subscribed;
-            if is_subscribed {
-                self.subscribed += 1;
-            } else {
-                self.subscribed -= 1;
-            }
-        }
+        Some(self.subscribed.contains(&self.find(keys.first())?))
     }
 
     /// Removes a queue that no lock needs. A queue with a subscription, a turn or a head start stays for a while.
@@ -250,7 +233,7 @@ impl KeyQueues {
         let Some(queue) = self.queues.get(id) else {
             return;
         };
-        if queue.is_subscribed || cx.now < queue.stays_until() {
+        if self.subscribed.contains(&id) || cx.now < queue.stays_until() {
             self.keep_subscription(locks, cx, id);
         } else if queue.is_empty() {
             self.by_key.remove(&queue.key);
@@ -287,19 +270,6 @@ mod tests {
         });
         assert_eq!(has_subscriber, Some(false));
         assert_eq!(is_empty(&|queue| queue.subscribers.clear()), Some(true));
-    }
-
-    #[test]
-    fn subscribed_queues_are_counted() {
-        let mut queues = KeyQueues::default();
-        let [a, b] = [&b"a"[..], b"b"]
-            .map(|key| queues.find_or_add(&mut Table::default(), &Bytes::from_static(key)));
-        let changes = [(a, true), (a, true), (b, true), (a, false), (a, false)];
-        let counts = changes.map(|(queue, is_subscribed)| {
-            queues.set_subscribed(queue, is_subscribed);
-            queues.subscribed
-        });
-        assert_eq!(counts, [1, 1, 2, 1, 1]);
     }
 
     #[test]

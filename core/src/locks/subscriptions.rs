@@ -80,27 +80,26 @@ impl KeyQueues {
     /// Subscribes to the channel of a key on every node that supports it and has no subscription yet. Returns true if there was
     /// such a node.
     fn subscribe_queue(&mut self, locks: &mut Table, cx: &mut Context, id: Id) -> bool {
-        let has_capacity = self.subscribed < cx.config.limits.channels;
+        let has_capacity = self.subscribed.len() < cx.config.limits.channels;
         if self.ask_refusing_at <= cx.now {
             self.refusing = NodeSet::EMPTY;
         }
-        let refusing = self.refusing;
-        let Some(queue) = self.get_mut(id) else {
+        let Some(queue) = self.queues.get_mut(id) else {
             return false;
         };
-        if !queue.is_subscribed && !has_capacity {
+        if !self.subscribed.contains(&id) && !has_capacity {
             return false;
         }
         let keys = queue.key.clone().into();
         let voters = cx.group(&keys, cx.nodes.granting).voters;
         let to = voters
             .intersection(cx.nodes.can_push)
-            .difference(queue.subscribed_on.union(refusing));
+            .difference(queue.subscribed_on.union(self.refusing));
         if to.is_empty() {
             return false;
         }
         queue.subscribed_on = queue.subscribed_on.union(to);
-        self.set_subscribed(id, true);
+        self.subscribed.insert(id);
         cx.send(Command::new((id, 0), to, keys, Instruction::Subscribe));
         for lock in self.listeners(id) {
             self.update_subscribed_on(locks, lock);
@@ -136,10 +135,8 @@ impl KeyQueues {
         if cx.nodes.info(node).is_some_and(|info| info.pushes) {
             cx.nodes.can_push.insert(node);
             self.refusing.remove(node);
-            for id in self.queues.ids() {
-                if self.get(id).is_some_and(|queue| queue.is_subscribed) {
-                    self.subscribe_queue(locks, cx, id);
-                }
+            for id in self.subscribed.clone() {
+                self.subscribe_queue(locks, cx, id);
             }
         }
     }
@@ -186,7 +183,7 @@ impl KeyQueues {
                 let keys = queue.key.clone().into();
                 cx.send(Command::new((id, 0), to, keys, Instruction::Unsubscribe));
             }
-            self.set_subscribed(id, false);
+            self.subscribed.remove(&id);
             self.tidy(locks, cx, id);
         }
     }
@@ -197,7 +194,7 @@ impl KeyQueues {
             && !self.queues.has_timer(id)
             && let Some(queue) = self.get(id)
         {
-            let at = if queue.is_subscribed {
+            let at = if self.subscribed.contains(&id) {
                 cx.now + cx.config.timing.idle_subscription
             } else {
                 queue.stays_until()
