@@ -31,7 +31,6 @@
 //! * It reads the server's clock, by which leases end. Here, the client reads the clock before it sends the commands.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::adoption::{self, Adoption};
@@ -75,8 +74,6 @@ pub(crate) struct Acquisition {
     pub(crate) state: State,
     /// The number of rounds. Answers to earlier rounds decide nothing.
     pub(super) attempt: u32,
-    /// For a lock of several keys: the key queues that pass their messages to it.
-    pub(crate) subscriptions: Vec<Id>,
     /// Nodes that report every release of its keys to this client.
     pub(crate) subscribed_on: NodeSet,
     /// Boxed, because most locks are free at once and need none.
@@ -161,7 +158,6 @@ impl Acquisition {
             request,
             state: State::BackingOff(RetryPlan::at(cx.now)),
             attempt: 0,
-            subscriptions: Vec::new(),
             subscribed_on: NodeSet::EMPTY,
             history,
         }

@@ -615,7 +615,7 @@ impl Locks {
             }
             Next::Granted(validity) => {
                 if self.table.get(id).keys().is_some_and(Keys::are_several) {
-                    self.queues.unsubscribe(&mut self.table, &self.cx, id);
+                    self.queues.unsubscribe(&self.table, &self.cx, id);
                 }
                 if let Some((queue, contention, waited)) =
                     self.table.grant(id, &mut self.cx, validity)
@@ -701,7 +701,7 @@ impl Locks {
         }
         if keys.are_several() {
             self.latches.pass(&mut self.table, &mut self.cx, id);
-            self.queues.unsubscribe(&mut self.table, &self.cx, id);
+            self.queues.unsubscribe(&self.table, &self.cx, id);
         }
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));
         self.table.remove(id);

@@ -125,7 +125,7 @@ impl Locks {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
                 let stop = Acquisition::stop_listening_without_latch;
                 if are_many && self.table.acquiring(lock, stop) == Some(true) {
-                    self.queues.unsubscribe(&mut self.table, &self.cx, lock);
+                    self.queues.unsubscribe(&self.table, &self.cx, lock);
                 }
             }
         }

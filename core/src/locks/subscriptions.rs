@@ -42,38 +42,34 @@ impl KeyQueues {
             let queue = self.find_or_add(locks, keys.first());
             return self.subscribe_queue(locks, cx, queue);
         }
-        let (mut subscriptions, requested) = (lock.subscriptions.clone(), lock.requested);
+        let subscriber = (lock.requested, lock_id);
         let mut is_new = false;
         for key in keys.iter() {
             let id = self.find_or_add(locks, key);
             let Some(queue) = self.get_mut(id) else {
                 continue;
             };
-            if !subscriptions.contains(&id) {
-                queue.subscribers.insert((requested, lock_id));
-                subscriptions.push(id);
+            if queue.subscribers.insert(subscriber) {
                 is_new |= !queue.subscribed_on.is_empty();
             }
             is_new |= self.subscribe_queue(locks, cx, id);
         }
-        locks.acquiring(lock_id, |lock| lock.subscriptions = subscriptions);
         self.update_subscribed_on(locks, lock_id);
         is_new
     }
 
     /// A lock of several keys does not need the messages about them any more.
-    pub(super) fn unsubscribe(&mut self, locks: &mut Table, cx: &Context, lock: Id) {
-        let found = locks.get(lock).acquisition;
-        let Some(found) = found.filter(|it| !it.subscriptions.is_empty()) else {
+    pub(super) fn unsubscribe(&mut self, locks: &Table, cx: &Context, lock: Id) {
+        let Some(found) = locks.get(lock).acquisition else {
             return;
         };
-        let subscriber = (found.requested, lock);
-        let queues = locks.acquiring(lock, |lock| core::mem::take(&mut lock.subscriptions));
-        for id in queues.unwrap_or_default() {
-            if let Some(queue) = self.get_mut(id) {
-                queue.subscribers.remove(&subscriber);
+        for key in found.request.keys.iter() {
+            if let Some(id) = self.find(key)
+                && let Some(queue) = self.get_mut(id)
+                && queue.subscribers.remove(&(found.requested, lock))
+            {
+                self.tidy(locks, cx, id);
             }
-            self.tidy(locks, cx, id);
         }
     }
 
@@ -119,11 +115,9 @@ impl KeyQueues {
 
     /// Notes in a lock which nodes report every release of its keys.
     fn update_subscribed_on(&self, locks: &mut Table, lock: Id) {
-        let own = locks.get(lock).queue;
         locks.acquiring(lock, |lock| {
-            let own = own.filter(|_| !lock.request.keys.are_several());
-            let queues = own.iter().chain(&lock.subscriptions);
-            let subscribed_on = queues.filter_map(|queue| Some(self.get(*queue)?.subscribed_on));
+            let queues = lock.request.keys.iter().filter_map(|key| self.find(key));
+            let subscribed_on = queues.filter_map(|queue| Some(self.get(queue)?.subscribed_on));
             lock.subscribed_on = subscribed_on
                 .reduce(NodeSet::intersection)
                 .unwrap_or_default();
