@@ -38,13 +38,12 @@ use super::context::{Context, Validity};
 use super::counters::Counters;
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
-use super::lease::Lease;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Rivalry, Round, RoundAnswer, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::cluster::redirect::RedirectTarget;
-use crate::event::{AcquireFailure, Acquired, Event, LockId};
+use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
@@ -97,7 +96,7 @@ pub(crate) enum Next {
     Failed,
     /// The acquisition fails for this reason. With `None`, it reports why the first lock of its key queue holds it up.
     FailQueued(Option<AcquireFailure>),
-    /// The open round has won. A [lease](Acquisition::lease) replaces the acquisition.
+    /// The open round has won. A [lease](super::lease::Lease) replaces the acquisition.
     Granted(Validity),
     /// A round was lost, and the lock waits for the next one.
     Paused,
@@ -719,35 +718,6 @@ impl Acquisition {
             round.rivalry.ask_again_at(at.min(half));
         }
         Next::Stay
-    }
-
-    /// Reports the grant, and returns the lease that the open round has won.
-    pub(crate) fn lease(&self, cx: &mut Context, validity: Validity) -> Option<Lease> {
-        let State::Acquiring(round) = &self.state else {
-            return None;
-        };
-        cx.emit(Event::Acquired(Acquired {
-            lock: LockId(self.id),
-            user_data: self.request.user_data,
-            owner: round.owner,
-            token: round.token,
-            valid_until: validity.until,
-            granted: round.granted,
-            rounds: self.attempt,
-            waited: cx.now.duration_since(self.requested),
-        }));
-        if let Some(detached) = self.request.adopts {
-            adoption::delete_detached_keys(cx, round, self.request.keys.clone(), detached.owner);
-        }
-        Some(Lease::new(
-            cx,
-            self.id,
-            self.attempt,
-            &self.request,
-            self.places,
-            round,
-            validity,
-        ))
     }
 
     /// Releases what the round may have taken. Then starts the next round, or fails.

@@ -5,21 +5,22 @@ use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 
+use super::acquire::{Acquisition, State};
+use super::adoption;
 use super::context::{Context, Validity};
 use super::fairness::Places;
 use super::next_owner::NextOwner;
 use super::release::{PendingRelease, ReportTo};
-use super::round::{AcquireWindow, Round, RoundAnswer};
+use super::round::{AcquireWindow, RoundAnswer};
 use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::event::{
-    AcquireFailure, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
+    AcquireFailure, Acquired, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
 };
 use crate::keys::Keys;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::owner::Owner;
 use crate::quorum::{Decision, Group};
-use crate::request::AcquireRequest;
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
 use crate::wire::command::{Claim, Command, Instruction};
@@ -217,16 +218,22 @@ impl Renewal {
 }
 
 impl Lease {
-    /// The lease that `round` has won. That was attempt number `won_in` of the lock `id`.
-    pub(super) fn new(
-        cx: &Context,
-        id: Id,
-        won_in: u32,
-        request: &AcquireRequest,
-        places: Option<Places>,
-        round: &Round,
-        validity: Validity,
-    ) -> Self {
+    /// Reports the grant, and returns the lease that the open round of `lock` has won.
+    pub(crate) fn start(cx: &mut Context, lock: &Acquisition, validity: Validity) -> Option<Self> {
+        let State::Acquiring(round) = &lock.state else {
+            return None;
+        };
+        let (id, request, places) = (lock.id, &lock.request, lock.places);
+        cx.emit(Event::Acquired(Acquired {
+            lock: LockId(id),
+            user_data: request.user_data,
+            owner: round.owner,
+            token: round.token,
+            valid_until: validity.until,
+            granted: round.granted,
+            rounds: lock.attempt,
+            waited: cx.now.duration_since(lock.requested),
+        }));
         let ttl = request.ttl;
         let renew_at = if request.auto_extend {
             renew_at(id, round.started, ttl, validity)
@@ -241,10 +248,10 @@ impl Lease {
             auto_extend: request.auto_extend,
             wanted: ttl,
             is_held: true,
-            attempt: won_in,
+            attempt: lock.attempt,
             owner: round.owner.number(),
             window: cx.window(round.started, round.ends),
-            won_in,
+            won_in: lock.attempt,
             validity,
             ttl,
             may_hold,
@@ -261,6 +268,7 @@ impl Lease {
             lease.upkeep.asked_again = round.asked_again;
         }
         if let Some(detached) = request.adopts {
+            adoption::delete_detached_keys(cx, round, request.keys.clone(), detached.owner);
             lease.upkeep.detached = Some(Box::new(detached.owner));
         }
         // a node that was in quarantine, or has refused the token, may accept a repair
@@ -272,7 +280,7 @@ impl Lease {
             // these nodes were left out, and get the key after a renewal
             lease.renew_soon(cx);
         }
-        lease
+        Some(lease)
     }
 
     /// A node does not have our key. Renews early, to repair that node: we need it if another one fails. The pause grows with the

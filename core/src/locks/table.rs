@@ -194,7 +194,7 @@ impl Table {
             let contention = acquisition.history().contention;
             let queue = entry.position.queue();
             let for_queue = queue.map(|it| (it, contention, acquisition.waited_for_others()));
-            entry.phase = Phase::Granted(acquisition.lease(cx, validity)?);
+            entry.phase = Phase::Granted(Lease::start(cx, acquisition, validity)?);
             acquisitions.remove(slot);
             for_queue
         })
