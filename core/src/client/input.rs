@@ -175,16 +175,11 @@ impl Reader<'_> {
             Received::Reply(NodeRequest::Lock(command), Value::Simple(b"OK"), _)
                 if command.operation == Operation::Set
                     && self.locks.cx.config.fencing == Fencing::On => {}
-            Received::Reply(NodeRequest::Lock(command), value, sent) => {
-                if let Some(answer) = self.read(command, value, sent) {
-                    self.locks.handle_answer(now, node, command, answer);
-                }
-            }
             Received::Reply(NodeRequest::Coalesced(operation, count), value, sent) => {
                 self.read_coalesced(operation, count, value, sent);
             }
             Received::Reply(NodeRequest::Replicas, value, _) => self.count_replicas(value),
-            Received::Reply(NodeRequest::Replicated(command), value, sent) => {
+            Received::Reply(NodeRequest::Lock(command), value, sent) => {
                 match self.read(command, value, sent) {
                     // replica counts only matter for grants
                     Some(
@@ -192,7 +187,9 @@ impl Reader<'_> {
                         | Answer::Extend(Ok(ExtendReply::Extended))
                         | Answer::HandOver(Ok((_, AcquireReply::Granted)))
                         | Answer::Repair(Ok(AcquireReply::Granted))),
-                    ) => self.deferred.granted.push_back((command, answer)),
+                    ) if self.replication.is_some() => {
+                        self.deferred.granted.push_back((command, answer));
+                    }
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
                     None => {}
                 }

@@ -618,11 +618,7 @@ impl CoreClient {
 
     /// Sends a command to all its nodes.
     fn send(&mut self, command: &Command) {
-        let replication = self.config.replication;
-        let request = match replication.filter(|it| it.is_for(command.operation())) {
-            Some(_) => NodeRequest::Replicated(command.id),
-            None => NodeRequest::Lock(command.id),
-        };
+        let request = NodeRequest::Lock(command.id);
         let mut encoded_for = None;
         for node in command.to {
             // encoded once for all nodes that have the same options
@@ -822,7 +818,7 @@ impl CoreClient {
         for request in unanswered {
             match request {
                 NodeRequest::Unchecked | NodeRequest::Login => {}
-                NodeRequest::Lock(command) | NodeRequest::Replicated(command) => {
+                NodeRequest::Lock(command) => {
                     self.fail_command(node, command, CommandError::ConnectionLost);
                 }
                 NodeRequest::Coalesced(_, count) => {

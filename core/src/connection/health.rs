@@ -31,14 +31,12 @@ const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
 pub(crate) enum NodeRequest {
     /// `AUTH` on a connection that is in use.
     Login,
-    /// A command of a lock.
+    /// A command of a lock. With replication, a grant counts only if enough replicas have it.
     Lock(CommandId),
     /// One command that was sent for this many commands; see [`Deferred::coalesced`].
     Coalesced(Operation, usize),
-    /// `WAIT` or `WAITAOF`, which counts the replicas that have all earlier [`Replicated`](Self::Replicated) commands.
+    /// `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
     Replicas,
-    /// A command of a lock that counts only if enough replicas have it.
-    Replicated(CommandId),
     /// `CLUSTER SLOTS`.
     Slots,
     /// A command whose answer does not matter. If `ASKING` fails, for example, the next command fails as well.
