@@ -60,9 +60,11 @@ impl History {
         }
         self.last_round = Some(round);
         self.unavailable = Refusals::NONE;
-        for (node, problem) in cx.nodes.problems(round.failed, cx.now) {
-            self.unavailable
-                .note(node, (cx.now, round.number()), problem);
+        for node in round.failed {
+            if let Some(problem) = cx.nodes.problem(node, cx.now) {
+                self.unavailable
+                    .note(node, (cx.now, round.number()), problem);
+            }
         }
     }
 

@@ -210,17 +210,6 @@ impl Nodes {
         }
     }
 
-    /// Those of `nodes` that do not vote for new locks, with their reasons.
-    pub(crate) fn problems(
-        &self,
-        nodes: NodeSet,
-        now: Instant,
-    ) -> impl Iterator<Item = (NodeId, Problem)> {
-        nodes
-            .iter()
-            .filter_map(move |node| Some((node, self.problem(node, now)?)))
-    }
-
     /// Sets the state of a connection. Returns true if it is a new connection.
     pub(crate) fn set_state(&mut self, now: Instant, node: NodeId, state: NodeState) -> bool {
         let Some(entry) = self.entries.get_mut(node.index()) else {
