@@ -32,7 +32,9 @@ impl ServerClock {
     /// makes leases longer, so it is just noted.
     pub(crate) fn follow(&mut self, sample: ClockSample, drift: Drift) -> Option<Duration> {
         let new = Self::new(sample, drift);
-        let slack = micros(drift.rate_over(sample.heard.duration_since(self.at)));
+        // counted from the origin, so that the fractions of a µs add up if samples come often
+        let drift_at = |at: Instant| micros(drift.rate_over(at.duration_since(Instant::ORIGIN)));
+        let slack = (drift_at(sample.heard) - drift_at(self.at)).max(0);
         let low = self.low.saturating_sub(slack);
         let high = self.high.saturating_add(slack);
         let ahead = u64::try_from(new.low.saturating_sub(high)).unwrap_or(0);

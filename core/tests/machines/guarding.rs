@@ -758,6 +758,21 @@ fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
     }
 }
 
+/// The allowance between two readings is less than a microsecond.
+#[test]
+fn drift_is_no_jump_for_a_client_that_reads_the_clock_often() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    for us in (0..1_000_000).step_by(90) {
+        world.now = at(0) + core::time::Duration::from_micros(us);
+        let half_a_percent_fast = clock(&world, us / 200);
+        world
+            .set
+            .handle_clock(world.now, node(0), half_a_percent_fast);
+    }
+    assert_eq!(world.set.problem(node(0)), None);
+}
+
 #[test]
 fn a_clock_far_from_the_others_is_reported_once() {
     let mut world = guarded(3, RestartCheck::Uptime);
