@@ -62,6 +62,11 @@ impl ServerClock {
         u64::try_from(self.low.saturating_add(ours(now))).unwrap_or(0)
     }
 
+    /// How long ago the client last read this clock.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        now.duration_since(self.at)
+    }
+
     /// The least possible difference between two clocks.
     pub(crate) fn skew(&self, other: &Self) -> Duration {
         let gap = (self.low.saturating_sub(other.high)).max(other.low.saturating_sub(self.high));

@@ -346,7 +346,7 @@ impl Nodes {
     }
 
     /// The nodes of this set that can grant a lock without a script. The token must not be too far ahead of their clocks: a
-    /// script would refuse such a token.
+    /// script would refuse such a token. An old reading of a clock can't show that, because our own clock may have jumped since.
     pub(crate) fn without_script(
         &self,
         now: Instant,
@@ -356,8 +356,11 @@ impl Nodes {
         let takes = |token: FencingToken, node| {
             let entry = self.entries.get(NodeId::index(node));
             entry.is_some_and(|entry| {
-                let clock = entry.clock.as_ref().map(|clock| clock.at_least(now));
-                clock.is_some_and(|us| token.get() <= us + longest_lead(entry.options.max_ttl))
+                let lead = longest_lead(entry.options.max_ttl);
+                entry.clock.as_ref().is_some_and(|clock| {
+                    let is_recent = clock.age(now) <= Duration::from_micros(lead);
+                    is_recent && token.get() <= clock.at_least(now) + lead
+                })
             })
         };
         let nodes = nodes.intersection(self.scriptless).iter();

@@ -573,6 +573,21 @@ fn plain_round(world: &mut World) -> [Command; 3] {
         .map(|operation| world.command(operation))
 }
 
+/// The client's clock may have stepped forward meanwhile. Only a script refuses a token that is far ahead of the server's clock.
+#[test]
+fn a_token_from_an_old_reading_of_the_clock_needs_a_script() {
+    let longest_lead = u64::from(fenced(1).max_ttl.as_millis()) / 4;
+    for (age, operation) in [
+        (longest_lead, Operation::Clock),
+        (longest_lead + 1, Operation::Acquire),
+    ] {
+        let mut world = world_of(&[0], true);
+        world.now = at(age);
+        world.acquire(Wait::Try);
+        world.command(operation);
+    }
+}
+
 /// Nodes that send messages, and grant a free lock without a script.
 fn publishing(count: usize) -> World {
     let mut world = World::unconnected(&fenced(count));
