@@ -71,11 +71,12 @@ impl Counters {
         true
     }
 
-    /// Nodes have refused `token` as too high. It may have come from a single node, whose clock or counter is far ahead. Prepares a
-    /// lower token, and returns false if there is none.
+    /// Nodes have refused `token` as too high. It may have come from a single node, whose clock or counter is far ahead. Prepares
+    /// a lower token, but only once between two pauses. Returns false if it does not.
     pub(super) fn lower(&mut self, cx: &Context, token: Option<FencingToken>) -> bool {
         let server_us = cx.nodes.server_us(cx.now);
-        let is_possible = cx.config.fencing.propose(self.floor, server_us) < token;
+        let is_possible =
+            !self.was_lowered && cx.config.fencing.propose(self.floor, server_us) < token;
         if is_possible {
             (self.highest, self.was_lowered) = (self.floor, true);
         }

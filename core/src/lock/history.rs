@@ -76,8 +76,7 @@ impl History {
     /// Whether a lost round is worth an immediate retry, because no other owner was in the way. If its token was too high, this
     /// prepares a lower one.
     pub(super) fn prepare_immediate_retry(&mut self, cx: &Context, round: &Round) -> bool {
-        let was_too_high = !round.group.suffices_without(round.failed)
-            && self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
+        let was_too_high = self.is_lost_only_by(round, |it| it.problem == Problem::TokenTooHigh);
         round.needs_higher_token()
             || was_too_high && self.counters.lower(cx, round.token)
             || self.has_lacked_capacity(cx, round)

@@ -3,14 +3,14 @@
 use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::{
-    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, Owner, Problem,
-    Quorum, Replication, RestartCheck, Ttl, Wait,
+    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, NodeId, Owner,
+    Problem, Quorum, Replication, RestartCheck, Ttl, Wait,
 };
 
 use crate::support::told::{asks_by, free};
 use crate::support::{
-    CLIENT_ID, Command, Said, TTL, World, acquired, at, clock, config, encoded, failed, failure,
-    held, node, nodes, up,
+    CLIENT_ID, Command, Said, TTL, World, acquired, at, both, clock, config, encoded, failed,
+    failure, held, node, nodes, up,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -354,6 +354,44 @@ fn one_counter_far_ahead_does_not_block_the_key() {
     }
 }
 
+/// The first node has the counter, and the second one an old key. The three others are a quorum, but one of them is slow.
+#[test]
+fn a_counter_far_ahead_and_an_old_key_do_not_block_the_other_nodes() {
+    let mut world = world(&[0; 5]);
+    world.acquire(Wait::Forever);
+    let (mut counter, mut late) = (EPOCH + FAR, Vec::new());
+    for now in 0..200 {
+        world.run_to(now);
+        for (_, command, said) in late.extract_if(.., |(due, _, _)| *due == now) {
+            world.answer(4, &command, said);
+        }
+        while let Some(command) = world.next_command() {
+            let token = command.token.map(FencingToken::get);
+            for index in command.to.iter().map(NodeId::index) {
+                let mut said = match (index, token) {
+                    (0, Some(token)) if token <= counter => Said::TokenTooLow(counter),
+                    (0, Some(token)) => {
+                        counter = token;
+                        Said::Done
+                    }
+                    (1, Some(_)) => held(100),
+                    (_, Some(token)) if token > EPOCH + FAR => Said::TokenTooHigh,
+                    _ => Said::Done,
+                };
+                if command.operation() == Operation::HandOver {
+                    said = both(Said::Done, said);
+                }
+                if index == 4 {
+                    late.push((now + 10, command.clone(), said));
+                } else {
+                    world.answer(index, &command, said);
+                }
+            }
+        }
+    }
+    assert!(acquired(world.event()).token < Some(FencingToken::new(EPOCH + FAR)));
+}
+
 /// Tries once to lock a key with these counters. The nodes compare tokens as the script does, and answer one after the other.
 fn try_with(counters: &mut [u64], quorum: Quorum) -> Option<u64> {
     let mut world = World::unconnected(&Config {
@@ -508,19 +546,16 @@ fn a_single_try_does_not_wait_for_a_slow_node_behind_a_young_key() {
     failure(world.event());
 }
 
-/// Two nodes would grant the high token, if one of them were free.
+/// The clock of the third node is behind. The high token would be granted if the first node were free.
 #[test]
-fn a_token_is_not_lowered_for_a_minority() {
+fn a_token_is_lowered_only_once_in_a_row() {
     let mut world = world(&[0, 0, 0]);
     world.acquire(Wait::Try);
-    vote(
-        &mut world,
-        &[
-            Said::TokenTooLow(EPOCH + FAR),
-            Said::TokenTooLow(EPOCH + FAR),
-        ],
-    );
-    vote(&mut world, &[held(500), Said::Done, Said::TokenTooHigh]);
+    for _ in 0..2 {
+        let too_low = Said::TokenTooLow(EPOCH + 1_000_000);
+        vote(&mut world, &[held(100), too_low, Said::Done]);
+        vote(&mut world, &[held(100), Said::Done, Said::TokenTooHigh]);
+    }
     let reason = failure(world.event()).reason;
     assert!(
         matches!(reason, AcquireFailure::Contended { .. }),
