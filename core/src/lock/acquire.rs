@@ -323,11 +323,7 @@ impl Acquisition {
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);
         round.rivalry = rivalry;
-        if round.decision() == Decision::Lost {
-            // a quorum is impossible, and asking the other nodes would only leave keys there
-            round.failed = round.failed.union(round.asked);
-            round.asked = NodeSet::EMPTY;
-        } else if round.asked.len() < group.needed {
+        if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
         }
         let asked = round.asked;
@@ -830,19 +826,6 @@ impl Acquisition {
         self.open_round(cx, ends, rivalry, Some(release))
     }
 
-    /// These nodes vote again, because their clocks only seemed wrong. An open round starts afresh: it may have ignored their
-    /// grants, or taken its token from a wrong clock.
-    pub(crate) fn on_clocks_cleared(&mut self, cx: &mut Context, nodes: NodeSet) -> Next {
-        if let State::Acquiring(round) = self.state
-            && !round.group.voters.intersection(nodes).is_empty()
-            && round.decision() != Decision::Won
-        {
-            self.release_round(cx, &round, false);
-            return self.ask_nodes_until(cx, round.ends);
-        }
-        Next::Stay
-    }
-
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
     /// giving them back to the detached owner.
     fn release_round(&self, cx: &mut Context, round: &Round, is_adopted: bool) {
@@ -895,42 +878,36 @@ impl Acquisition {
         }
     }
 
-    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round. If it stops, its
-    /// grant may no longer count. If the lock waits because too few nodes could be reached, the next round starts as soon as a
-    /// quorum votes.
+    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round as soon as a quorum
+    /// votes. If it stops, its grant may no longer count. If the lock waits because too few nodes could be reached, the next round
+    /// starts as soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
         match &mut self.state {
-            // Do not ask a node again if it may have our key. A broken connection may leave a command behind, which the node would
-            // execute after the release of this round.
-            State::Acquiring(round)
-                if grants && round.group.voters.contains(node) && !round.asked.contains(node) =>
-            {
-                if round.asked.union(round.asked_again).is_empty() {
-                    // no node has seen the token yet, and by now a clock is known
+            State::Acquiring(round) if round.group.voters.contains(node) => {
+                let before = *round;
+                if has_doubtful_grant(cx, round, node) {
+                    // the node stays in `asked`, so it gets our release
+                    round.granted.remove(node);
+                    round.count(node, Vote::Failed);
+                }
+                // This asks no node again that may have our key. A broken connection may leave a command behind, which the node
+                // would execute after the release of this round.
+                let fresh = round.follow_nodes(cx.nodes.granting, cx.nodes.awaited);
+                if fresh.is_empty() {
+                    let is_open = round.decision() != Decision::Lost && *round == before;
+                    return if is_open { Next::Stay } else { self.decide(cx) };
+                }
+                if before.asked.union(before.asked_again).is_empty() {
+                    // no node has the token yet, and by now the clocks are known
                     let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
                     let seen = self.history.as_ref().and_then(|it| it.counters.highest());
                     round.token = cx.config.fencing.propose(seen, server_us);
-                }
-                if round.asked.len() < round.group.needed {
                     cx.joined_at = cx.now;
                 }
-                round.ask(node);
-                self.ask(cx, node.into(), false);
+                self.ask(cx, fresh, false);
                 Next::Stay
-            }
-            // The node stays in `asked`, so it gets our release.
-            State::Acquiring(round) if has_doubtful_grant(cx, round, node) => {
-                round.granted.remove(node);
-                round.count(node, Vote::Failed);
-                self.decide(cx)
-            }
-            State::Acquiring(round)
-                if round.awaited.contains(node) && !cx.nodes.awaited.contains(node) =>
-            {
-                round.count(node, Vote::Failed);
-                self.decide(cx)
             }
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
@@ -951,30 +928,19 @@ impl Acquisition {
     }
 }
 
-/// Whether a node has granted the lock, but the key of another owner may have expired early there. That is so if the node has
-/// gone into quarantine since, or if it has disconnected and its clock may never have been compared with a second one.
+/// Whether a node has granted the lock, but has gone into quarantine since. The key of another owner may have expired early there.
 fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
-    // the client compares the clocks of the nodes that are connected together
-    let is_unchecked = cx.nodes.connected.is_empty();
     // with the strict restart check, the verdict on a node that has just connected is still to come
-    let is_distrusted = cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node);
-    round.granted.contains(node) && (is_unchecked || is_distrusted)
+    round.granted.contains(node) && cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node)
 }
 
 /// Whether a round stays open although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
 /// still connecting may show that these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
-    if round.awaited.is_empty() {
-        return false;
-    }
-    let others = cx.nodes.granting.union(round.awaited);
-    let (group, suspects) = (round.group, cx.nodes.with_suspect_clocks());
-    let lacks_voters = !group.suffices_with(others) && group.suffices_with(others.union(suspects));
-    // The nodes that report another owner may be the ones with wrong clocks, and keep expired keys. So wait if the suspect nodes
-    // and those that are connecting could be a quorum without them.
-    let may_be_outvoted =
-        group.suffices_with(suspects.union(round.awaited).difference(round.contended));
-    lacks_voters || may_be_outvoted
+    let (group, others) = (round.group, cx.nodes.granting.union(round.awaited));
+    !round.awaited.intersection(cx.nodes.awaited).is_empty()
+        && !group.suffices_with(others)
+        && group.suffices_with(others.union(cx.nodes.with_suspect_clocks()))
 }
 
 /// In a cluster, the node that votes can change during a round.

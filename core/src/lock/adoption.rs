@@ -55,7 +55,8 @@ impl Adoption {
 /// the lock, or too few nodes can be reached.
 pub(super) const fn needs_more_answers(round: &Round) -> bool {
     let may_refuse = round.contended.union(round.pending());
-    round.granted.is_empty()
+    !round.asked.is_empty()
+        && round.granted.is_empty()
         && round.group.suffices_without(round.contended)
         && !round.group.suffices_without(may_refuse)
 }

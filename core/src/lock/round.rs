@@ -115,8 +115,7 @@ pub(crate) enum Vote {
 }
 
 impl Round {
-    /// A round of the nodes in `group`. Those that are `granting` are asked now, and those that are `awaited` when they are
-    /// connected. The others have failed.
+    /// A round of the nodes in `group`. It chooses the first nodes to ask as in [`follow_nodes`](Self::follow_nodes).
     pub(crate) const fn new(
         (owner, token): (Owner, Option<FencingToken>),
         (started, ends): (Instant, Instant),
@@ -124,17 +123,16 @@ impl Round {
         granting: NodeSet,
         awaited: NodeSet,
     ) -> Self {
-        let voters = group.voters;
-        Self {
+        let mut round = Self {
             group,
             owner,
             redirects: Redirects::NONE,
             started,
-            awaited: voters.intersection(awaited),
-            asked: voters.intersection(granting),
+            awaited: NodeSet::EMPTY,
+            asked: NodeSet::EMPTY,
             granted: NodeSet::EMPTY,
             contended: NodeSet::EMPTY,
-            failed: voters.difference(granting).difference(awaited),
+            failed: NodeSet::EMPTY,
             token_too_low: NodeSet::EMPTY,
             freed: NodeSet::EMPTY,
             answered_early: NodeSet::EMPTY,
@@ -145,7 +143,9 @@ impl Round {
             token,
             ends,
             rivalry: Rivalry::of(started),
-        }
+        };
+        round.follow_nodes(granting, awaited);
+        round
     }
 
     /// Each round of a client has a higher number than all earlier ones.
@@ -165,11 +165,25 @@ impl Round {
         }
     }
 
-    /// Lets a node take part although it was not connected when the round started.
-    pub(crate) const fn ask(&mut self, node: NodeId) {
-        self.awaited.remove(node);
-        self.failed.remove(node);
-        self.asked.insert(node);
+    /// Sorts the nodes that are not asked yet, and returns those to ask now. These are the `granting` ones, if they are a quorum.
+    /// The round waits for those that are `awaited`. The others have failed.
+    ///
+    /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
+    /// may have expired early there, and our token would be wrong too.
+    pub(crate) const fn follow_nodes(&mut self, granting: NodeSet, awaited: NodeSet) -> NodeSet {
+        let unasked = self.group.voters.difference(self.asked);
+        let usable = unasked.intersection(granting.union(awaited));
+        let mut fresh = unasked.intersection(granting);
+        if !fresh.is_empty() && !self.group.suffices_with(granting) {
+            fresh = NodeSet::EMPTY;
+            // nodes that have granted and left are a reason why the round can't go on, so its error must name them
+            self.failed = self.failed.union(self.granted.difference(granting));
+            self.granted = self.granted.intersection(granting);
+        }
+        self.asked = self.asked.union(fresh);
+        self.awaited = usable.difference(fresh);
+        self.failed = self.failed.union(unasked).difference(usable);
+        fresh
     }
 
     /// Lets only the nodes of this group vote from now on. Returns the nodes to ask.

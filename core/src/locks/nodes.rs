@@ -64,12 +64,6 @@ impl Locks {
                     }
                 }
             }
-            let cleared = changed.intersection(self.cx.nodes.granting.union(self.cx.nodes.awaited));
-            if !cleared.is_empty() {
-                for id in self.table.entries.ids() {
-                    self.acquiring(id, |lock, cx| lock.on_clocks_cleared(cx, cleared));
-                }
-            }
             others = changed.difference(node.into());
             self.queues
                 .start_pushes(&mut self.table, &mut self.cx, node);

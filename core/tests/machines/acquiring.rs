@@ -513,14 +513,13 @@ fn the_first_round_waits_for_nodes_that_are_being_connected() {
     world.no_command();
     world.now = at(20);
     world.ready(1);
-    let first = world.command(Operation::Acquire);
-    world.answer(1, &first, Said::Done);
     world.down(0);
+    world.no_command();
     world.no_event();
     world.ready(2);
-    let second = world.command(Operation::Acquire);
-    assert_eq!((second.to, second.owner), (nodes(&[2]), first.owner));
-    world.answer(2, &second, Said::Done);
+    let command = world.command(Operation::Acquire);
+    assert_eq!(command.to, nodes(&[1, 2]));
+    world.answer_all(&command, &Said::Done);
     let acquired = acquired(world.event());
     assert_eq!(
         acquired.valid_until,

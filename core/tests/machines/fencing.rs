@@ -485,35 +485,21 @@ fn a_counter_that_is_no_longer_far_ahead_still_raises_the_token() {
     assert_eq!(vote(&mut world, &[]), counter + 2);
 }
 
-/// The token of the first round comes from the only clock that is known.
+/// A token from that clock would raise the counter of its node. If the clock gains slowly, the other nodes would follow.
 #[test]
-fn a_fast_clock_that_connects_first_does_not_fail_a_single_try() {
+fn a_fast_clock_that_connects_first_does_not_set_the_token() {
     let mut world = World::unconnected(&fenced(3));
     world.acquire(Wait::Try);
-    let connect = |world: &mut World, index, ahead| {
-        let clock = Some(clock(world, ahead));
+    for (index, ahead) in [FAR, 0].into_iter().enumerate() {
+        world.no_command();
         let info = ServerInfo {
-            clock,
+            clock: Some(clock(&world, ahead)),
             ..ServerInfo::default()
         };
         world.ready_with(index, info);
-    };
-    connect(&mut world, 0, FAR);
-    let first = world.command(Operation::Acquire);
-    for index in [1, 2] {
-        connect(&mut world, index, 0);
-        let command = world.command(Operation::Acquire);
-        assert_eq!(command.token, first.token);
-        world.answer(index, &command, Said::TokenTooHigh);
     }
-    assert!(vote(&mut world, &[Said::Done, Said::Done]) < EPOCH + FAR);
-    while let Some(event) = world.poll_event() {
-        if !matches!(event, Event::Node(_)) {
-            acquired(event);
-            return;
-        }
-    }
-    panic!("no grant");
+    assert_eq!(vote(&mut world, &[Said::Done, Said::Done]), EPOCH + MARGIN);
+    acquired(world.event());
 }
 
 /// A client has crashed, and has left its key on the first node only.

@@ -7,7 +7,7 @@ use quorlock_core::event::AcquireFailure;
 use quorlock_core::{Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
 
 use crate::support::{
-    Said, World, acquired, at, clock, encoded, failed, failure, guarded, held, millis, node, nodes,
+    Said, World, acquired, at, clock, encoded, failed, failure, guarded, millis, node, nodes,
     quarantine, run_to, up,
 };
 
@@ -593,59 +593,83 @@ fn a_quarantine_that_is_over_does_not_keep_a_clock_from_being_cleared() {
     }
 }
 
+/// The first clock is slow. The client suspects the second one until it knows the third.
 #[test]
-fn a_single_try_is_repeated_if_a_node_that_has_granted_is_cleared() {
+fn a_single_try_asks_a_node_whose_clock_is_cleared() {
     let mut world = guarded(3, RestartCheck::Uptime);
-    connect_ahead(&mut world, 1, HOUR_US, 9_999);
     world.acquire(Wait::Try);
-    let to_right = world.command(Operation::Acquire);
-    connect_ahead(&mut world, 0, 0, 9_999);
-    world.command(Operation::Acquire);
-    world.answer(1, &to_right, Said::Done);
-    connect_ahead(&mut world, 2, HOUR_US, 9_999);
-    // the slow node has not answered, and may be frozen
-    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1]));
+    for (index, ahead) in [0, HOUR_US, HOUR_US].into_iter().enumerate() {
+        world.no_command();
+        connect_ahead(&mut world, index, ahead, 9_999);
+    }
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
+    world.no_event();
 }
 
-/// The clock of the first node has jumped, so the key of the holder has expired there. A new client asks this node before it knows
-/// a second clock.
+/// Only the last node could show that the suspect clock is right. The nodes that have not been asked show nothing.
 #[test]
-fn a_grant_stops_counting_if_the_clock_of_its_node_may_be_wrong() {
+fn a_single_try_fails_as_soon_as_no_node_can_clear_a_clock() {
+    let mut world = guarded(5, RestartCheck::Uptime);
+    world.acquire(Wait::Try);
+    for (index, ahead) in [0, 0, HOUR_US].into_iter().enumerate() {
+        connect_ahead(&mut world, index, ahead, 9_999);
+    }
+    world.down(3);
+    world.no_event();
+    world.down(4);
+    failure(world.event());
+}
+
+/// The clock of the first node has jumped, so the key of the holder has expired there. A new client connects to this node first.
+#[test]
+fn a_node_is_not_asked_before_its_clock_is_compared() {
     let gone = NodeState::Down(Problem::Disconnected("gone".into()));
     for state in [None, Some(NodeState::Stalled), Some(gone)] {
         let mut world = guarded(3, RestartCheck::Uptime);
         connect_ahead(&mut world, 0, HOUR_US, 9_999);
         world.acquire(Wait::Try);
-        let command = world.command(Operation::Acquire);
-        world.answer(0, &command, Said::Done);
         if let Some(state) = state {
             world.set.handle_node(world.now, node(0), state);
         }
         connect_ahead(&mut world, 1, 0, 9_999);
-        let command = world.command(Operation::Acquire);
-        world.answer(1, &command, Said::Done);
-        world.no_event();
+        world.no_command();
         connect_ahead(&mut world, 2, 0, 9_999);
-        let command = world.command(Operation::Acquire);
-        world.answer(2, &command, held(500));
-        assert!(world.command(Operation::Release).to.contains(node(1)));
-        failure(world.event());
+        assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
     }
 }
 
-/// Each node is alone while it is connected, so the client compares no clocks.
+/// The first grants come from nodes that have left since. The client can't compare the clock of the last node with theirs.
 #[test]
-fn the_grant_of_a_node_that_was_connected_alone_ends_with_its_connection() {
+fn a_node_that_connects_alone_does_not_join_a_round() {
     let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    connect_ahead(&mut world, 1, 0, 9_999);
     world.acquire(Wait::Try);
-    for (index, ahead, said) in [(0, 0, Said::ConnectionLost), (1, HOUR_US, Said::Done)] {
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, Said::Done);
+    world.answer(1, &command, Said::ConnectionLost);
+    world.down(0);
+    world.down(1);
+    connect_ahead(&mut world, 2, HOUR_US, 9_999);
+    world.no_command();
+    assert_eq!(failure(world.event()).problems.len(), 2);
+}
+
+/// The clocks of the first two nodes have jumped, so the key of the holder has expired there. They agree with each other.
+#[test]
+fn a_wrong_clock_gives_no_vote_by_leaving_before_the_right_ones_connect() {
+    let mut world = guarded(5, RestartCheck::Uptime);
+    world.acquire(Wait::Try);
+    for (index, ahead) in [HOUR_US, HOUR_US, 0, 0].into_iter().enumerate() {
+        if index == 2 {
+            world.down(0);
+        }
         connect_ahead(&mut world, index, ahead, 9_999);
-        let command = world.command(Operation::Acquire);
-        world.answer(index, &command, said);
-        world.down(index);
+        while let Some(command) = world.next_command() {
+            world.answer_all(&command, &Said::Done);
+        }
     }
-    failure(world.event());
+    world.no_event();
 }
 
 /// The clock of node 0 has jumped back. Only the third clock shows that, and its node was down when the round began.

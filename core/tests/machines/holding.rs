@@ -431,10 +431,8 @@ fn a_node_that_comes_after_the_grant_gets_the_key_at_once() {
     world.acquire(Wait::Try);
     world.ready(0);
     world.ready(1);
-    for index in 0..2 {
-        let command = world.command(Operation::Acquire);
-        world.answer(index, &command, Said::Done);
-    }
+    let command = world.command(Operation::Acquire);
+    world.answer_all(&command, &Said::Done);
     assert!(matches!(world.event(), Event::Acquired(_)));
     world.now = at(10);
     world.ready(2);

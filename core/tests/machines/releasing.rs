@@ -1119,18 +1119,32 @@ fn a_lock_is_adopted_where_its_owner_has_it() {
     assert_eq!(refused, Err(RequestError::SeveralDetached));
 }
 
-/// One node is down, and one connects late. Only that node can show whether the ticket was used.
+/// The node that is up is no quorum, so the client does not ask it.
+#[test]
+fn an_adoption_does_not_wait_for_a_node_that_is_not_asked() {
+    let mut world = World::new(2);
+    world.down(1);
+    let adopts = Some(Detached {
+        owner: other_owner(),
+        token: None,
+    });
+    let request = AcquireRequest {
+        adopts,
+        ..World::request(Wait::Try)
+    };
+    world.set.acquire(world.now, request).unwrap();
+    assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
+}
+
+/// One node is down, and one answers late. Only that node can show whether the ticket was used.
 #[test]
 fn an_adoption_waits_for_the_answer_that_decides_its_error() {
-    let mut world = World::unconnected(&config(3));
-    world.ready(0);
+    let mut world = World::new(3);
     world.down(2);
     let (_, command) = adopt(&mut world, other_owner());
     let missing = || both(Said::Missing, Said::HeldByOther(None));
     world.answer(0, &command, missing());
     world.no_event();
-    world.ready(1);
-    let command = world.command(Operation::HandOver);
     world.answer(1, &command, missing());
     let reason = failure(world.event()).reason;
     assert!(
