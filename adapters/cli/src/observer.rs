@@ -5,7 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, join_all};
+use futures_util::future::{TryFutureExt, join_all, ready};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
@@ -177,8 +178,8 @@ impl Observer {
         Holding::new(&status.holder, client)
     }
 
-    /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the
-    /// holders of other locks. Each node may take up to `limit`.
+    /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the holders of
+    /// other locks. It waits for a majority of the nodes, for up to `limit`.
     pub(crate) async fn find_holders(
         &mut self,
         locks: impl IntoIterator<Item = &LockStatus>,
@@ -190,8 +191,13 @@ impl Observer {
         }
         // `watch` would collect names without end, and the nodes list all connected clients again
         self.names.retain(|id, _| ids.contains(id));
-        for (_, answer) in self.ask_all(limit, clients).await {
-            let Ok(known) = answer else { continue };
+        let nodes = self.client.nodes();
+        let ask = |node| within(limit, self.connect(node).and_then(clients));
+        let answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
+        // a holder is connected to a quorum, so each majority of the nodes has one that knows it
+        let answers = answers.filter_map(|answer| ready(answer.ok()));
+        let answers: Vec<_> = answers.take(nodes.len() / 2 + 1).collect().await;
+        for known in answers {
             let known = known.into_iter().map(|(id, name)| (id, Some(name)));
             self.names.extend(known);
             // remembers the clients that are gone, so that it does not ask for them again

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
+use quorlock_tests::proxy::{Door, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 use rustix::process::Signal;
@@ -220,6 +221,27 @@ fn a_new_holder_with_the_same_name_is_a_change() {
     let changes = watch.finish().answers();
     let digits = changes.iter().map(|it| &it["owner"].as_str().unwrap()[..1]);
     assert_eq!(digits.collect::<Vec<_>>(), ["a", "b"]);
+}
+
+/// The search for a name needs new connections. While `watch` waits for them, it misses holders.
+#[test]
+fn a_slow_node_does_not_delay_the_name_of_a_holder() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let slow = Proxy::start(fleet[2].address());
+    let urls = [
+        fleet[0].url(),
+        fleet[1].url(),
+        format!("redis://{}", slow.address()),
+    ];
+    let watch = Running::start(quorlock_on("watch", &urls, &["--wait", "1m", "key"]));
+    thread::sleep(Duration::from_secs(1));
+    slow.switch_door(Door::Hold);
+    let _holder = [0, 1].map(|index| hold_as(&fleet[index], "billing", "a"));
+    thread::sleep(Duration::from_secs(1));
+    watch.signal(Signal::INT);
+    let told = watch.finish().stdout;
+    assert!(told.contains("held by billing"), "{told}");
 }
 
 /// Otherwise the memory of a long `watch` grows with each new holder.
