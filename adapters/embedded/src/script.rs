@@ -389,8 +389,16 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
     let lock = run.key(1)?;
     let holder = run.get(lock)?;
     let released = compare(holder.as_ref(), run.text(8)?);
-    let adopts = run.number(9)? == 1;
-    let mut refusal = run.refuse_command(2)?;
+    let (adopts, is_mark) = (run.number(9)? == 1, run.number(9)? == 2);
+    let (mut lease, deadline) = (run.number(2)?, run.number(3)?);
+    if is_mark && deadline != 0 {
+        let left = deadline.saturating_sub(run.us()).saturating_add(999) / 1_000;
+        lease = lease.min(left.max(2_000));
+    }
+    let mut refusal = None;
+    if !is_mark || released != 1 {
+        refusal = run.refuse_command(2)?;
+    }
     let is_repeated = holder.as_ref() == Some(run.text(1)?) && run.text(5)?.is_empty() && !adopts;
     if refusal.is_none() && !is_repeated && (released == -1 || adopts && released == 0) {
         refusal = Some((0, run.pttl(lock)?));
@@ -399,11 +407,11 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         refusal = run.refuse_token(1)?;
     }
     if refusal.is_none() && is_repeated {
-        let lease = run.pttl(lock)?.max(run.number(2)?).to_string();
+        let lease = run.pttl(lock)?.max(lease).to_string();
         run.redis(&[b"PEXPIRE", lock, lease.as_bytes()])?;
     } else if refusal.is_none() {
-        let is_shorter = run.pttl(lock)? > run.number(2)?;
-        run.take(lock)?;
+        let is_shorter = run.pttl(lock)? > lease;
+        run.set(lock, run.text(1)?, lease)?;
         if is_shorter {
             run.publish(10, 11, b"free");
         }

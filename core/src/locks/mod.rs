@@ -221,7 +221,7 @@ impl Locks {
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
     /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s. A mark that is sent late
-    /// may last up to 2 s longer than `span`.
+    /// lasts up to 2 s, even beyond the end of `span`.
     ///
     /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their keys lose the mark as well.
     ///

@@ -156,10 +156,16 @@ impl Locks {
             Instruction::Acquire(claim)
             | Instruction::HandOver { to: claim, .. }
             | Instruction::Repair(claim) => {
-                let clock = self.cx.nodes.clock_for_deadlines(node);
+                // the process often ends right after a mark, and then it can't end its connection to a frozen server
+                let is_mark = claim.owner == Owner::DONE;
+                let clock = if is_mark {
+                    self.cx.nodes.clock(node)
+                } else {
+                    self.cx.nodes.clock_for_deadlines(node)
+                };
                 options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
                 // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
-                if command.operation() == Operation::Repair || claim.owner == Owner::DONE {
+                if command.operation() == Operation::Repair || is_mark {
                     options.incarnation = None;
                 }
             }

@@ -373,7 +373,12 @@ impl Command {
         }
         if let Instruction::HandOver { from, adopts, .. } = &self.instruction {
             encode::bulk(out, &from.text());
-            encode::bulk_integer(out, i64::from(*adopts));
+            let kind = if claim.owner == Owner::DONE {
+                2
+            } else {
+                i64::from(*adopts)
+            };
+            encode::bulk_integer(out, kind);
             self.encode_channels(node, out);
         } else if let Some(queue) = claim.queue {
             queue.encode_place(out);

@@ -1,6 +1,6 @@
 -- Hands a lock over to another owner: a release and an acquire in one step.
 -- KEYS: lock [, armed key] [, counters]
--- ARGV: see claim.lua; then the former owner, '1' for an adoption or '0', channel of the waiters
+-- ARGV: see claim.lua; then the former owner, '1' for an adoption, '2' for the mark of a job or '0', channel of the waiters
 --   [, any text: the channel is one of the hash slot]
 -- {code, value, us, released}: the answer of acquire.lua, and that of release.lua.
 -- If the new owner does not get the lock, it is released all the same, and the waiters are told.
@@ -8,11 +8,16 @@
 -- In an adoption, the former owner must have the lock, and keeps it where the new one does not get it.
 local holder = redis.call('GET', KEYS[1])
 local released = holder and (holder == ARGV[8] and 1 or -1) or 0
-local adopts = ARGV[9] == '1'
-local refusal = refuse_command(KEYS[2])
+local adopts, is_mark, lease = ARGV[9] == '1', ARGV[9] == '2', ARGV[2]
+if is_mark and ARGV[3] ~= '0' then
+  -- A mark ends at its deadline, even if a frozen server runs this late. But waiting hosts must have 2 s to see it.
+  lease = math.min(tonumber(lease), math.max(2000, math.ceil((ARGV[3] - us) / 1000)))
+end
+-- Hosts may still wait behind the key of the former owner. Then they need the mark, even after its deadline.
+local refusal = not (is_mark and released == 1) and refuse_command(KEYS[2])
 if not refusal and holder == ARGV[1] and ARGV[5] == '' and not adopts then
   -- A repeated command writes again, because WAIT only counts the replicas of this connection's writes. A full server refuses SET.
-  redis.call('PEXPIRE', KEYS[1], math.max(redis.call('PTTL', KEYS[1]), tonumber(ARGV[2])))
+  redis.call('PEXPIRE', KEYS[1], math.max(redis.call('PTTL', KEYS[1]), tonumber(lease)))
   return {1, 0, us, released}
 end
 if not refusal and (released == -1 or adopts and released == 0) then
@@ -21,12 +26,12 @@ end
 refusal = refusal or refuse_token(1)
 local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
-  local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(ARGV[2])
+  local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(lease)
   if released == 1 and ARGV[5] == '' and not adopts then
     -- A full server allows SET only in a script that has already written. After DEL, a node whose slot moves would refuse it.
-    redis.call('PEXPIRE', KEYS[1], ARGV[2])
+    redis.call('PEXPIRE', KEYS[1], lease)
   end
-  redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+  redis.call('SET', KEYS[1], ARGV[1], 'PX', lease)
   if is_shorter then
     redis.pcall(publish, ARGV[10], 'free')
   end

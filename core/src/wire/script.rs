@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "f88ab5bc3eefcde9cc9cd10e9e4e7926d3fb27cb",
+    sha: "509761182101e5492d247e2a68af8fc2333888b4",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

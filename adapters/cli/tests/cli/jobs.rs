@@ -424,6 +424,28 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
 
+/// The server executes the command for the mark when it thaws. A mark at full length would make all hosts skip the next run.
+#[test]
+fn a_frozen_server_does_not_prolong_a_mark() {
+    let _turn = turn::take();
+    // the lock is lost and the mark is over; the mark has 4 s left; the mark is over, but hosts may still wait behind the lock
+    for (ttl, span, left) in [
+        ("1s", "1s", -2..=-2),
+        ("10s", "7s", 1..=4_500),
+        ("10s", "2s", 1..=2_000),
+    ] {
+        let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let options = ["--ttl", ttl, "--at-least", span];
+        let running = end_job_without(&fleet[0], &fleet, &marks, &options);
+        thread::sleep(Duration::from_secs(3));
+        fleet[0].resume();
+        running.finish();
+        let reply = Connection::to(&fleet[0]).call(&["PTTL", "key"]);
+        let found = reply.value().as_int().unwrap();
+        assert!(left.contains(&found), "{options:?}: {found} ms");
+    }
+}
+
 /// The replica freezes while the job runs. In some cases it comes back after a second, or the primary is full.
 #[test]
 fn a_mark_counts_only_if_the_replica_has_it() {

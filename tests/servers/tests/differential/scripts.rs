@@ -103,8 +103,12 @@ fn claim(rng: &mut Rng, scene: &Scene, locks: &[Vec<u8>]) -> (Vec<Vec<u8>>, Vec<
 fn hand_over(rng: &mut Rng, scene: &Scene) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let lock = [key(rng)];
     let (keys, mut arguments) = claim(rng, scene, &lock);
-    let adopts = choose(rng, &["0", "0", "1"]);
-    arguments.extend([owner(rng), adopts.into(), b"channel".into()]);
+    let kind = choose(rng, &["0", "0", "1", "2"]);
+    if kind == "2" && rng.bool() {
+        // the deadline of a mark, near its shortest length
+        arguments[2] = spell(scene.micros() + rng.i64(1_998_000..2_003_000));
+    }
+    arguments.extend([owner(rng), kind.into(), b"channel".into()]);
     if rng.bool() {
         arguments.push(b"sharded".into());
     }
