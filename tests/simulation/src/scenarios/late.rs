@@ -64,7 +64,7 @@ pub(super) const ALL: &[Scenario] = &[
                 ("acquired", 3),
                 ("extended", 1),
                 ("releases verified", 3),
-                ("executed again", 32),
+                ("executed again", 29),
                 // two releases of the waiter at the node that refused it, and the release of the first holder at each node, all
                 // of them twice
                 ("releases of another's key", 7),

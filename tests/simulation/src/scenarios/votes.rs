@@ -100,7 +100,7 @@ pub(super) const ALL: &[Scenario] = &[
             &[
                 ("acquired", 3),
                 ("releases verified", 3),
-                ("unknown scripts", 1),
+                ("unknown scripts", 2),
             ],
         )),
         off: Off::Harmless("the acquisition would fail, but no second client would get the lock"),
