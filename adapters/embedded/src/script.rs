@@ -395,10 +395,11 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         let left = deadline.saturating_sub(run.us()).saturating_add(999) / 1_000;
         lease = lease.min(left.max(2_000));
     }
-    let mut refusal = None;
-    if !is_mark || released != 1 {
-        refusal = run.refuse_command(2)?;
-    }
+    let mut refusal = if is_mark {
+        None
+    } else {
+        run.refuse_command(2)?
+    };
     let is_repeated = holder.as_ref() == Some(run.text(1)?) && run.text(5)?.is_empty() && !adopts;
     if refusal.is_none() && !is_repeated && (released == -1 || adopts && released == 0) {
         refusal = Some((0, run.pttl(lock)?));

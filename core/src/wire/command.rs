@@ -162,7 +162,7 @@ pub struct NodeOptions {
     pub(crate) incarnation: Option<RunId>,
     /// The longest lease that any client may ask for.
     pub(crate) max_ttl: Ttl,
-    /// Refuse an acquire after this time, in µs of the server's clock.
+    /// Refuse an acquire after this time, in µs of the server's clock. The mark of a job is shortened instead.
     pub(crate) not_after: Option<u64>,
     /// The server belongs to a cluster. Use the channels of the hash slot (`SSUBSCRIBE`), which only exist on the nodes with this
     /// slot, and the counters of the hash slot.

@@ -10,11 +10,10 @@ local holder = redis.call('GET', KEYS[1])
 local released = holder and (holder == ARGV[8] and 1 or -1) or 0
 local adopts, is_mark, lease = ARGV[9] == '1', ARGV[9] == '2', ARGV[2]
 if is_mark and ARGV[3] ~= '0' then
-  -- A mark ends at its deadline, even if a frozen server runs this late. But waiting hosts must have 2 s to see it.
+  -- A mark ends at its deadline, even if a frozen server runs this late. But hosts that have waited must have 2 s to see it.
   lease = math.min(tonumber(lease), math.max(2000, math.ceil((ARGV[3] - us) / 1000)))
 end
--- Hosts may still wait behind the key of the former owner. Then they need the mark, even after its deadline.
-local refusal = not (is_mark and released == 1) and refuse_command(KEYS[2])
+local refusal = not is_mark and refuse_command(KEYS[2])
 if not refusal and holder == ARGV[1] and ARGV[5] == '' and not adopts then
   -- A repeated command writes again, because WAIT only counts the replicas of this connection's writes. A full server refuses SET.
   redis.call('PEXPIRE', KEYS[1], math.max(redis.call('PTTL', KEYS[1]), tonumber(lease)))

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "509761182101e5492d247e2a68af8fc2333888b4",
+    sha: "48d9273512e31bae37981033491353fe85af9dd2",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

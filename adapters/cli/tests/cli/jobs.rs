@@ -428,12 +428,8 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
 #[test]
 fn a_frozen_server_does_not_prolong_a_mark() {
     let _turn = turn::take();
-    // the lock is lost and the mark is over; the mark has 4 s left; the mark is over, but hosts may still wait behind the lock
-    for (ttl, span, left) in [
-        ("1s", "1s", -2..=-2),
-        ("10s", "7s", 1..=4_500),
-        ("10s", "2s", 1..=2_000),
-    ] {
+    // the mark has 4 s left; it is over, but hosts that have waited for the server must see it
+    for (ttl, span, left) in [("10s", "7s", 1..=4_500), ("1s", "3s", 1..=2_000)] {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
         let options = ["--ttl", ttl, "--at-least", span];
         let running = end_job_without(&fleet[0], &fleet, &marks, &options);
