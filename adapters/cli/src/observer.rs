@@ -179,7 +179,7 @@ impl Observer {
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the holders of
-    /// other locks. It waits for a majority of the nodes, for up to `limit`.
+    /// other locks. Each node may take up to `limit`.
     pub(crate) async fn find_holders(
         &mut self,
         locks: impl IntoIterator<Item = &LockStatus>,
@@ -194,9 +194,10 @@ impl Observer {
         let nodes = self.client.nodes();
         let ask = |node| within(limit, self.connect(node).and_then(clients));
         let answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
-        // a holder is connected to a quorum, so each majority of the nodes has one that knows it
+        // a holder is connected to a quorum, so one of this many nodes knows it
+        let enough = nodes.len().saturating_sub(self.client.votes_needed()) + 1;
         let answers = answers.filter_map(|answer| ready(answer.ok()));
-        let answers: Vec<_> = answers.take(nodes.len() / 2 + 1).collect().await;
+        let answers: Vec<_> = answers.take(enough).collect().await;
         for known in answers {
             let known = known.into_iter().map(|(id, name)| (id, Some(name)));
             self.names.extend(known);
