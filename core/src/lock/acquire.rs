@@ -235,7 +235,7 @@ impl Acquisition {
         self.ask_nodes(cx)
     }
 
-    /// Asks every node that can vote, all at the same time.
+    /// Asks every node that can vote, all at the same time, as soon as they are a quorum.
     ///
     /// If the nodes are busy, the lock first waits for capacity. Otherwise the client would have to leave out overloaded nodes,
     /// and the other nodes would spend their time on rounds that can't win.
@@ -894,7 +894,10 @@ impl Acquisition {
                 }
                 // This asks no node again that may have our key. A broken connection may leave a command behind, which the node
                 // would execute after the release of this round.
-                let fresh = round.follow_nodes(cx.nodes.granting, cx.nodes.awaited);
+                let history = self.history.as_ref();
+                let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
+                let declined = refusers.intersection(round.failed).difference(node.into());
+                let fresh = round.follow_nodes(cx.nodes.granting, cx.nodes.awaited, declined);
                 if fresh.is_empty() {
                     let is_open = round.decision() != Decision::Lost && *round == before;
                     return if is_open { Next::Stay } else { self.decide(cx) };

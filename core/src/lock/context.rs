@@ -54,7 +54,7 @@ pub(crate) struct Context {
     pub(crate) waiting_rounds: Backlog,
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) rounds_before_connect: usize,
-    /// When a node last joined an open round that had asked too few nodes for a quorum.
+    /// When a round that had waited for a quorum to connect last asked its nodes.
     pub(crate) joined_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,

@@ -109,8 +109,9 @@ impl Acquisition {
                 .of(node)
                 .filter(|it| matches!(it.problem, Problem::Server(_)));
             let earlier = || {
-                let refusal = error.or_else(|| history.unavailable.of(node))?;
-                Some(refusal.problem.clone())
+                let outage = history.unavailable.of(node);
+                let outage = outage.filter(|it| it.is_since(round))?;
+                Some(error.unwrap_or(outage).problem.clone())
             };
             let problem = self.problem_in(cx, round, node).or_else(earlier);
             Some((node, problem?))

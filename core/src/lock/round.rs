@@ -24,7 +24,7 @@ pub(crate) struct Round {
     pub(crate) redirects: Redirects,
     /// The start of the validity, before the first byte is sent.
     pub(crate) started: Instant,
-    /// Nodes that are being connected. They are asked when that is done.
+    /// Nodes that will be asked as soon as they and a quorum are connected.
     pub(crate) awaited: NodeSet,
     /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it declines and can't have our
     /// key.
@@ -144,7 +144,7 @@ impl Round {
             ends,
             rivalry: Rivalry::of(started),
         };
-        round.follow_nodes(granting, awaited);
+        round.follow_nodes(granting, awaited, NodeSet::EMPTY);
         round
     }
 
@@ -166,12 +166,17 @@ impl Round {
     }
 
     /// Sorts the nodes that are not asked yet, and returns those to ask now. These are the `granting` ones, if they are a quorum.
-    /// The round waits for those that are `awaited`. The others have failed.
+    /// The round waits for those that are `awaited`. The others have failed, and so have those that have `declined`.
     ///
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.
-    pub(crate) const fn follow_nodes(&mut self, granting: NodeSet, awaited: NodeSet) -> NodeSet {
-        let unasked = self.group.voters.difference(self.asked);
+    pub(crate) const fn follow_nodes(
+        &mut self,
+        granting: NodeSet,
+        awaited: NodeSet,
+        declined: NodeSet,
+    ) -> NodeSet {
+        let unasked = self.group.voters.difference(self.asked.union(declined));
         let usable = unasked.intersection(granting.union(awaited));
         let mut fresh = unasked.intersection(granting);
         if !fresh.is_empty() && !self.group.suffices_with(granting) {

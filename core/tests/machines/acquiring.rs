@@ -506,6 +506,38 @@ fn without_a_quorum_of_connections_no_acquire_is_sent() {
     );
 }
 
+/// The first node is back, but it is not asked, because it is no quorum.
+#[test]
+fn an_error_does_not_name_a_node_that_waits_for_the_others() {
+    let mut world = World::unconnected(&config(3));
+    world.down(0);
+    world.down(1);
+    let mut request = World::request(Wait::Until(at(3_000)));
+    request.ttl = Ttl::from_millis(10_000);
+    world.set.acquire(world.now, request).unwrap();
+    world.run_to(100);
+    world.ready(0);
+    for now in 101..=3_001 {
+        world.run_to(now);
+        world.no_command();
+    }
+    let problems = failure(world.event()).problems;
+    let named: Vec<_> = problems.iter().map(|(node, _)| node.index()).collect();
+    assert_eq!(named, [1, 2]);
+}
+
+#[test]
+fn a_node_that_has_declined_is_not_asked_again_when_another_one_connects() {
+    let mut world = World::unconnected(&config(3));
+    world.ready(0);
+    world.ready(1);
+    world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.answer(0, &command, Said::Overloaded);
+    world.ready(2);
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[2]));
+}
+
 #[test]
 fn the_first_round_waits_for_nodes_that_are_being_connected() {
     let mut world = World::unconnected(&config(3));
