@@ -311,10 +311,12 @@ impl Link {
             && since.is_none_or(|at| at + self.stall_after(timing) > now)
     }
 
-    /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given.
+    /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer
+    /// must still arrive.
     fn stall_after(&self, timing: &Timing) -> Duration {
         if self.deferred.open_waits > 0 {
-            timing.stall_after.max(self.replicas_take)
+            let waited = self.replicas_take.saturating_add(timing.stall_after / 4);
+            timing.stall_after.max(waited)
         } else {
             timing.stall_after
         }

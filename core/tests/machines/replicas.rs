@@ -515,7 +515,7 @@ fn a_node_is_not_silent_while_it_may_wait_for_its_replicas() {
     wire.sent();
     wire.receive(DONE);
     wire.sent();
-    for (now, problem) in [(2_499, None), (2_500, Some(Problem::Silent))] {
+    for (now, problem) in [(2_749, None), (2_750, Some(Problem::Silent))] {
         wire.to(at(now));
         assert_eq!(wire.client.problem(wire.now, node(0)), problem);
     }
