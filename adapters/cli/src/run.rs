@@ -119,15 +119,18 @@ async fn session(
             None => job.at_least(span),
         })
     });
+    // A server drops the commands behind an open `WAIT` if the client ends. The release of a failed round may be behind two.
+    let replication = args.votes.replicas.replication();
+    let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
             report.say(&report::done_elsewhere(keys, again_in));
-            clients.close(CLOSE, KEY_STAYS).await;
+            clients.close(patience, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
         }
         Err(failed) => {
-            clients.close(CLOSE, KEY_STAYS).await;
+            clients.close(patience, KEY_STAYS).await;
             return Err(failed);
         }
     };

@@ -466,6 +466,20 @@ fn a_mark_counts_only_if_the_replica_has_it() {
     }
 }
 
+#[test]
+fn a_host_that_gives_up_waits_until_its_release_has_passed_the_wait_for_replicas() {
+    let _turn = turn::take();
+    let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+    replicas[0].follow(&fleet[0]);
+    replicas[0].pause();
+    let options = ["--replicas=1", "--replica-timeout=4s", "--wait=1s"];
+    assert_ne!(
+        run_script(&fleet, &marks, &options, "true").finish().code(),
+        0
+    );
+    assert_empty(&fleet);
+}
+
 /// The primary has the mark, and its replica is frozen. Then the primary refuses to write the mark again.
 #[test]
 fn a_refused_repeat_does_not_replace_the_replica() {
