@@ -200,7 +200,7 @@ pub enum Verdict<T> {
     /// if too few nodes have confirmed a mark that has less than a second left. If nodes still need the release, it goes on in
     /// the background.
     Unverified {
-        /// When the last lease ends on all nodes.
+        /// When the last lease ends on all nodes. A frozen node may still execute a renewal, and then keeps the key for longer.
         until: T,
     },
     /// No quorum of nodes has our key any more. After a broken connection or an unknown error, the client can't tell whether the
