@@ -135,7 +135,13 @@ impl Acquisition {
         }
         if !plan.is_next && self.can_rely_on_messages(cx, plan.held_on) {
             let reason = self.failure(cx, &last);
-            plan.at = cx.now + self.pause(cx, plan.held_on, reason);
+            let at = cx.now + self.pause(cx, plan.held_on, reason);
+            // the places of a waiter expire meanwhile, so a slow node must not delay their renewal
+            plan.at = if self.waiter_id().is_some() {
+                plan.at.min(at)
+            } else {
+                at
+            };
             self.state = State::BackingOff(plan);
             return Next::Paused;
         }

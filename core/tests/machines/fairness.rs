@@ -246,6 +246,27 @@ fn a_late_refusal_does_not_delay_the_named_waiter() {
     assert!(asks_by(&mut world, now + 11), "named before the refusal");
 }
 
+/// The places on the fast nodes expire while the answers of the slow ones arrive.
+#[test]
+fn a_late_refusal_does_not_delay_the_renewal_of_a_place() {
+    let mut world = world_of(&fair(5));
+    world.acquire(Wait::Forever);
+    let first = world.command(Operation::Acquire);
+    refuse(&mut world, &first, &held(LEFT));
+    let listen = world.command(Operation::Subscribe);
+    world.answer_all(&listen, &Said::Done);
+    let second = world.command(Operation::Acquire);
+    for index in 0..3 {
+        world.answer(index, &second, held(LEFT));
+    }
+    for (index, now) in [(3, 240), (4, 249)] {
+        while world.next_command().is_some() {}
+        world.run_to(now);
+        world.answer(index, &second, held(LEFT));
+    }
+    assert!(asks_by(&mut world, PLACE / 2));
+}
+
 #[test]
 fn places_are_renewed_under_the_same_turn() {
     let (mut world, _, turn_before) = waiting(3);
