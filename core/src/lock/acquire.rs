@@ -892,12 +892,14 @@ impl Acquisition {
                     round.granted.remove(node);
                     round.count(node, Vote::Failed);
                 }
-                // This asks no node again that may have our key. A broken connection may leave a command behind, which the node
-                // would execute after the release of this round.
+                // a node that has stalled since we asked it is still connected, so the client compares its clock with new ones
+                let stalled = round.asked.intersection(cx.nodes.connected).iter();
+                let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
+                let trusted = cx.nodes.granting.union(stalled.collect());
                 let history = self.history.as_ref();
                 let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
                 let declined = refusers.intersection(round.failed).difference(node.into());
-                let fresh = round.follow_nodes(cx.nodes.granting, cx.nodes.awaited, declined);
+                let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
                 if fresh.is_empty() {
                     let is_open = round.decision() != Decision::Lost && *round == before;
                     return if is_open { Next::Stay } else { self.decide(cx) };

@@ -170,6 +170,8 @@ impl Round {
     ///
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.
+    ///
+    /// A node that may have our key is not asked again. It might execute a command from its broken connection after our release.
     pub(crate) const fn follow_nodes(
         &mut self,
         granting: NodeSet,

@@ -527,6 +527,25 @@ fn an_error_does_not_name_a_node_that_waits_for_the_others() {
 }
 
 #[test]
+fn a_node_joins_a_round_whose_other_nodes_have_stalled() {
+    let mut world = World::unconnected(&config(3));
+    world.ready(0);
+    world.ready(1);
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    for index in 0..2 {
+        world
+            .set
+            .handle_node(world.now, node(index), NodeState::Stalled);
+    }
+    world.ready(2);
+    let second = world.command(Operation::Acquire);
+    world.answer(0, &first, Said::Done);
+    world.answer(2, &second, Said::Done);
+    acquired(world.event());
+}
+
+#[test]
 fn a_node_that_has_declined_is_not_asked_again_when_another_one_connects() {
     let mut world = World::unconnected(&config(3));
     world.ready(0);
