@@ -527,8 +527,14 @@ impl Lease {
             return self.lose(cx, LeaseLostCause::Expired);
         }
         self.upkeep.renewing.remove(node);
+        let has_won = |it: Renewal| it.outcome == Decision::Won && it.group.voters.contains(node);
+        let is_after_quorum = self.upkeep.renewal.is_some_and(has_won);
         if self.attempt != attempt {
             self.keys_last(cx.keys_end(self.ttl));
+            if is_after_quorum && *answer == Ok(ExtendReply::Missing) {
+                // a slow node may never answer before the next renewal
+                self.repair(cx, node.into());
+            }
             if let Some(renewal) = self.open_renewal()
                 && renewal.asked_later.remove(node)
             {
@@ -563,8 +569,6 @@ impl Lease {
             Err(_) => {}
         }
         renewal.count(node, reply);
-        let is_after_quorum =
-            renewal.outcome == Decision::Won && renewal.group.voters.contains(node);
         // the node may have renewed the lease as late as now
         self.keys_last(cx.keys_end(self.ttl));
         if is_taken
@@ -691,7 +695,8 @@ impl Lease {
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repair is no vote. The node votes again in the next
     /// renewal.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
-        let nodes = nodes.intersection(cx.nodes.responsive);
+        // this includes stalled nodes: a slow one is stalled whenever its answer arrives
+        let nodes = nodes.intersection(cx.nodes.connected);
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
@@ -764,7 +769,11 @@ impl Lease {
         if !votes || !is_voter {
             return;
         }
-        let needs_renewal = self.upkeep.failures > 0 || !self.may_hold.contains(node);
+        // the key may have expired on a node that has missed the last renewal
+        let has_missed = |it: Renewal| it.failed.union(it.asked_later).contains(node);
+        let needs_renewal = self.upkeep.failures > 0
+            || !self.may_hold.intersection(self.confirmed).contains(node)
+            || self.upkeep.renewal.is_some_and(has_missed);
         let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);

@@ -69,7 +69,7 @@ pub(crate) struct Nodes {
     pub(crate) members: NodeSet,
     /// Connected nodes, including stalled ones.
     pub(crate) connected: NodeSet,
-    /// Connected nodes that are not stalled, whether or not they vote for new locks. They get repairs.
+    /// Connected nodes that are not stalled, whether or not they vote for new locks.
     pub(crate) responsive: NodeSet,
     /// Nodes that are asked for new locks.
     pub(crate) granting: NodeSet,

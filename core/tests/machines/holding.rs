@@ -3,7 +3,7 @@
 use core::mem;
 use std::collections::VecDeque;
 
-use quorlock_core::commands::{Operation, RunId, ServerInfo};
+use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::{
     AcquireRequest, Backoff, Event, ExtendRequestError, LockId, Ttl, TtlError, Wait,
@@ -11,7 +11,7 @@ use quorlock_core::{
 
 use crate::support::wire::Wire;
 use crate::support::{
-    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, nodes,
+    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, node, nodes,
 };
 
 #[test]
@@ -1331,5 +1331,65 @@ fn a_lock_is_renewed_at_once_after_the_restart_of_one_of_its_nodes() {
     start(&mut world, b'a');
     world.no_command();
     start(&mut world, b'b');
+    world.command(Operation::Extend);
+}
+
+/// Two nodes confirm the next renewal, which comes at this time.
+fn renewed_without_the_last_node(world: &mut World, now: u64) -> Command {
+    while world.poll_event().is_some() {}
+    world.now = at(now);
+    world.set.handle_timeout(world.now);
+    let extend = world.command(Operation::Extend);
+    for index in 0..2 {
+        world.answer(index, &extend, Said::Done);
+    }
+    extend
+}
+
+/// Such a node is stalled at each of its answers, or the next renewal has begun by then.
+#[test]
+fn a_slow_node_is_repaired() {
+    for is_stalled in [true, false] {
+        let mut world = World::new(3);
+        world.hold();
+        let extend = renewed_without_the_last_node(&mut world, 334);
+        if is_stalled {
+            world
+                .set
+                .handle_node(world.now, node(2), NodeState::Stalled);
+        } else {
+            renewed_without_the_last_node(&mut world, 668);
+        }
+        world.answer(2, &extend, Said::Missing);
+        assert_eq!(world.command(Operation::Repair).to, nodes(&[2]));
+    }
+}
+
+/// Its key may have expired. The failure of a second node before the next regular renewal would then cost the lock.
+#[test]
+fn a_node_that_has_missed_a_renewal_gets_one_when_it_is_back() {
+    let mut world = World::new(3);
+    world.hold();
+    world.down(2);
+    renewed_without_the_last_node(&mut world, 334);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
+    assert_eq!(world.command(Operation::Extend).to, nodes(&[0, 1, 2]));
+}
+
+#[test]
+fn a_node_whose_acquire_was_lost_gets_a_renewal_when_it_is_back() {
+    let mut world = World::new(3);
+    world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    for (index, said) in [Said::Done, Said::Done, Said::ConnectionLost]
+        .into_iter()
+        .enumerate()
+    {
+        world.answer(index, &acquire, said);
+    }
+    world.down(2);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
     world.command(Operation::Extend);
 }
