@@ -193,10 +193,13 @@ impl Transport {
         self.probing = Some(Box::pin(async move {
             let mut stream = target.connect(&runtime).await?;
             write_all(&mut *stream, Output::PROBE).await?;
-            match poll_fn(|cx| stream.poll_read(cx, &mut [0; 64])).await? {
-                0 => Err(io::ErrorKind::UnexpectedEof.into()),
-                _ => Ok(()),
+            let mut answer = [0; 64];
+            let read = poll_fn(|cx| stream.poll_read(cx, &mut answer)).await?;
+            // a server without room for clients would also refuse the connection that replaces the silent one
+            if read == 0 || answer.starts_with(b"-ERR max number of clients") {
+                return Err(io::ErrorKind::ConnectionRefused.into());
             }
+            Ok(())
         }));
         self.looked = false;
     }

@@ -94,8 +94,9 @@ pub enum Output {
     /// Something the application should know.
     Event(Event),
     /// The server is silent on this connection. Open a second connection to it, write [`PROBE`](Self::PROBE), and wait for any
-    /// answer. Then call [`handle_probed`](CoreClient::handle_probed), and close the second connection. A new probe replaces
-    /// the last one, and [`Disconnect`](Self::Disconnect) ends it too.
+    /// answer. Then call [`handle_probed`](CoreClient::handle_probed), and close the second connection. `-ERR max number of
+    /// clients` is no answer, because that server would refuse a new connection too. A new probe replaces the last one, and
+    /// [`Disconnect`](Self::Disconnect) ends it too.
     ///
     /// The probe shows whether only the connection is dead, for example because a firewall has forgotten it, or whether the
     /// server is slow. If you ignore this output, the client replaces the connection later, after

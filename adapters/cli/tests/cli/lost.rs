@@ -394,3 +394,18 @@ fn a_job_outlives_a_restart_with_data_and_a_silent_connection() {
         assert!(outcome.took > Duration::from_secs(16), "{:?}", outcome.took);
     }
 }
+
+/// The server answers a second connection at once, with an error. If the holder gave up its first one, it would get no other.
+#[test]
+fn a_holder_keeps_its_connection_to_a_paused_server_without_room_for_another() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--ttl", "6s"], "touch held; sleep 7");
+    marks.wait_for("held");
+    let mut admin = Connection::to(&fleet[0]);
+    admin.order(&["CONFIG", "SET", "maxclients", "1"]);
+    // the first renewal comes after 1.5 to 2 s
+    admin.order(&["CLIENT", "PAUSE", "3500"]);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+}
