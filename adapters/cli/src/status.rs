@@ -7,7 +7,7 @@ use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
-    CommandError, Fencing, Holder, LockStatus, NodeStatus, Problem, ServerError, StoredLock,
+    CommandError, Fencing, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
 };
 use tokio::time::{Instant, timeout};
 
@@ -217,9 +217,16 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
         let mut errors = status.nodes.iter().filter_map(|(_, it)| it.as_ref().err());
         status.holder == Holder::Unknown && errors.any(|it| !matches!(it, CommandError::Refused(_)))
     };
+    let is_ours = match &former.holder {
+        Holder::Held { owner, .. } => Owner::from_text(owner).is_some(),
+        other => matches!(other, Holder::Done(_)),
+    };
     is_kept.then_some(if lacks_answers(former) || lacks_answers(now) {
         "too few nodes have answered in time, so the holder may still have the lock; \
          if it does, try again with a longer --wait"
+    } else if is_ours {
+        "the lock was not taken away, because its key can't be changed: check that this user may \
+         delete it, and that the nodes accept writes"
     } else {
         "the lock was not taken away: its key is not from quorlock, or can't be changed; \
          if no program needs the key, delete it on each node"

@@ -399,4 +399,14 @@ fn a_user_that_may_only_read_sees_the_locks() {
             told.stdout
         );
     }
+    let told = outcome(quorlock_on(
+        "unlock",
+        &fleet.urls(),
+        &["--fencing", "off", "key"],
+    ));
+    assert!(
+        told.stderr.contains("check that this user may"),
+        "{}",
+        told.stderr
+    );
 }
