@@ -388,7 +388,8 @@ fn a_user_that_may_only_read_sees_the_locks() {
     let mut connection = Connection::to(&fleet[0]);
     let owner = format!("{:032x}-{:011}", 1, 7);
     connection.order(&["SET", "key", &owner, "PX", "60000"]);
-    let rights = "ACL SETUSER default -@all ~* +@read +@connection +@scripting +info +time";
+    let rights = "ACL SETUSER default -@all ~* +@read +@connection +@scripting -@dangerous \
+        +client|list +info +time -function";
     connection.order(&rights.split(' ').collect::<Vec<_>>());
     for (command, arguments) in [("list", &[][..]), ("status", &["--fencing", "off", "key"])] {
         let told = outcome(quorlock_on(command, &fleet.urls(), arguments));
