@@ -456,7 +456,7 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // the node may have refused the `TIME` that another lock has sent for all locks of a burst
+            // a node leaves `scriptless` if it refuses `TIME`, even one that another lock has sent
             Ok(is_done) => !is_done || !cx.nodes.scriptless.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
@@ -803,9 +803,8 @@ impl Acquisition {
         }
     }
 
-    /// Starts a new round without freeing the nodes that have granted this one. There, a handover moves the key from our old
-    /// owner to our new one. The new round needs a new token, because the counters of the other nodes may have passed the old
-    /// one.
+    /// Starts a new round. With one key, a handover keeps the nodes that have granted this one. Several keys are released and
+    /// taken again. The token is new, because the counters of the other nodes may have passed the old one.
     fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
@@ -950,8 +949,8 @@ fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
 
 /// In a cluster, the node that votes can change during a round.
 impl Acquisition {
-    /// The slots of a cluster have moved. An open round asks the new node of the slot, unless another node has named a different
-    /// one. A lock that waits for this node tries again.
+    /// The slots of a cluster have moved. An open round asks the new node of the slot, unless it was redirected. A lock that
+    /// lacked a quorum tries again if the new node votes.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) -> Next {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         match &mut self.state {

@@ -89,7 +89,7 @@ impl Counters {
         self.was_lowered = false;
     }
 
-    /// If every quorum of `group` has a counter far ahead of the clocks, makes the next token pass that counter.
+    /// Makes the next token pass the [`high_counter`](Self::high_counter), if there is one.
     pub(super) fn pass_high_counters(&mut self, cx: &Context, group: Group) {
         self.highest = self.high_counter(cx, group).or(self.highest);
     }

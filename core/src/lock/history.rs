@@ -22,7 +22,7 @@ pub(crate) struct History {
     pub(crate) contention: Contention,
     /// When the first round began that met another owner.
     pub(super) blocked_since: Option<Instant>,
-    /// The last lost round.
+    /// The previous round. It was lost, or has kept its grants.
     pub(super) last_round: Option<Round>,
     pub(super) refusals: Refusals,
     /// Why nodes could not vote in the last lost round.
@@ -34,8 +34,8 @@ pub(crate) struct History {
     pub(super) counters: Counters,
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
-    /// Nodes that have granted the lock since the last lost round. They are alive, so a split vote may wait for them even if they
-    /// are late.
+    /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
+    /// late.
     pub(super) granted_lately: NodeSet,
 }
 

@@ -160,8 +160,8 @@ impl NextOwner {
         }
     }
 
-    /// Those of `targets` whose replicas have not confirmed the mark. If it is too late for the caller to read the mark back,
-    /// also those that have not confirmed it themselves.
+    /// The nodes whose replicas have not confirmed the mark. If it is too late for the caller to read the mark back, also the
+    /// `targets` that have not confirmed it themselves.
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now + READ_BACK) {
             self.unreplicated

@@ -224,7 +224,7 @@ impl Round {
         }
         self.awaited.remove(node);
         match vote {
-            // `SET` or an earlier script may have left our key there
+            // no `SET` or earlier script can have left our key there
             Vote::Declined if !self.scriptless.union(self.asked_again).contains(node) => {
                 self.asked.remove(node);
                 self.failed.insert(node)

@@ -398,8 +398,8 @@ impl Acquisition {
         self.waits_for_capacity() && self.history().immediate_retries > 0
     }
 
-    /// Starts the round that has waited for capacity, unless the lock will give up before the round can end. If the overload lasts, the
-    /// first lock in line is always about to give up, and no round would win.
+    /// Starts the round that has waited for capacity, unless the lock will give up before the round can end. Otherwise, in a long
+    /// overload, all capacity would go to locks that are about to give up.
     pub(crate) fn on_capacity(&mut self, cx: &mut Context) -> Next {
         let State::BackingOff(plan) = self.state else {
             return Next::Stay;

@@ -57,7 +57,7 @@ impl ServerClock {
         None
     }
 
-    /// The lowest time that the server's clock can show at `now`, in µs since 1970.
+    /// The lowest time that the server's clock can show at `now`, in µs since 1970. This ignores drift since the last reading.
     pub(crate) fn at_least(&self, now: Instant) -> u64 {
         u64::try_from(self.low.saturating_add(ours(now))).unwrap_or(0)
     }

@@ -45,7 +45,7 @@ pub enum NodeState {
     /// The node accepts commands. The client ignores the information if the node is already connected.
     Ready(ServerInfo),
     /// The node is connected, but has not answered for too long. It gets no new acquisitions, but still gets releases, after the
-    /// acquires that they belong to. The client ignores this for a node that was not ready.
+    /// acquires that they belong to. Outside a cluster, the client ignores this unless the node was ready.
     Stalled,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Nodes {
     pub(crate) connected: NodeSet,
     /// Connected nodes that are not stalled, whether or not they vote for new locks.
     pub(crate) responsive: NodeSet,
-    /// Nodes that are asked for new locks.
+    /// Nodes that may be asked for new locks.
     pub(crate) granting: NodeSet,
     /// Nodes that grant a free lock without a script.
     pub(crate) scriptless: NodeSet,

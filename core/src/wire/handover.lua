@@ -3,7 +3,7 @@
 -- ARGV: see claim.lua; then the former owner, '1' for an adoption, '2' for the mark of a job or '0', channel of the waiters
 --   [, any text: the channel is one of the hash slot]
 -- {code, value, us, released}: the answer of acquire.lua, and that of release.lua.
--- If the new owner does not get the lock, it is released all the same, and the waiters are told.
+-- If the new owner is refused without an error, the lock is released all the same, and the waiters are told.
 -- They are also told if the lease gets shorter. Otherwise they would wait for the old lease.
 -- In an adoption, the former owner must have the lock, and keeps it where the new one does not get it.
 local holder = redis.call('GET', KEYS[1])
@@ -27,7 +27,7 @@ local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(lease)
   if released == 1 and ARGV[5] == '' and not adopts then
-    -- A full server allows SET only in a script that has already written. After DEL, a node whose slot moves would refuse it.
+    -- Out of memory, SET works only after another write. That must not be DEL: while its slot moves, a missing key is refused.
     redis.call('PEXPIRE', KEYS[1], lease)
   end
   redis.call('SET', KEYS[1], ARGV[1], 'PX', lease)

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "48d9273512e31bae37981033491353fe85af9dd2",
+    sha: "98421f9931835ef64ee392aff60b06bb62ed6906",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 
