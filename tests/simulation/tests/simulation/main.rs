@@ -12,6 +12,7 @@
 mod by_hand;
 mod contention;
 mod overload;
+mod roaming;
 mod seeds;
 mod several;
 
