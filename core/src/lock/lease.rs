@@ -83,6 +83,8 @@ struct Upkeep {
     failures: u32,
     /// Nodes that got the key back since the last renewal.
     repaired: NodeSet,
+    /// Nodes whose return has caused an early renewal, and that have not confirmed our key since. They cause no second one.
+    returned: NodeSet,
     /// The detached owner, if the lock was adopted. Boxed, because that is rare.
     detached: Option<Box<Owner>>,
 }
@@ -98,6 +100,7 @@ impl Upkeep {
         reloaded: NodeSet::EMPTY,
         failures: 0,
         repaired: NodeSet::EMPTY,
+        returned: NodeSet::EMPTY,
         detached: None,
     };
 }
@@ -561,6 +564,7 @@ impl Lease {
             Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
                 self.may_hold.insert(node);
                 upkeep.missing.remove(node);
+                upkeep.returned.remove(node);
                 self.confirmed.insert(node);
             }
             Ok(ExtendReply::HeldByOther(_) | ExtendReply::Missing) => {
@@ -740,6 +744,7 @@ impl Lease {
         match answer {
             Ok(AcquireReply::Granted) => {
                 self.upkeep.repaired.insert(node);
+                self.upkeep.returned.remove(node);
                 self.confirmed.insert(node);
             }
             Ok(AcquireReply::TooFewReplicas { .. }) => {
@@ -771,9 +776,11 @@ impl Lease {
         }
         // the key may have expired on a node that has missed the last renewal
         let has_missed = |it: Renewal| it.failed.union(it.asked_later).contains(node);
+        let is_in_doubt =
+            !self.confirmed.contains(node) || self.upkeep.renewal.is_some_and(has_missed);
         let needs_renewal = self.upkeep.failures > 0
-            || !self.may_hold.intersection(self.confirmed).contains(node)
-            || self.upkeep.renewal.is_some_and(has_missed);
+            || !self.may_hold.contains(node)
+            || is_in_doubt && self.upkeep.returned.insert(node);
         let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);

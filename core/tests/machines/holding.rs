@@ -1374,7 +1374,19 @@ fn a_node_that_has_missed_a_renewal_gets_one_when_it_is_back() {
     renewed_without_the_last_node(&mut world, 334);
     world.ready(2);
     world.set.handle_timeout(world.now);
-    assert_eq!(world.command(Operation::Extend).to, nodes(&[0, 1, 2]));
+    let extend = world.command(Operation::Extend);
+    assert_eq!(extend.to, nodes(&[0, 1, 2]));
+    // a node that comes and goes must not make all locks renew each time
+    for (index, said) in [Said::Done, Said::Done, Said::ConnectionLost]
+        .into_iter()
+        .enumerate()
+    {
+        world.answer(index, &extend, said);
+    }
+    world.down(2);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
+    world.no_command();
 }
 
 #[test]
