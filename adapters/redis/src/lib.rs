@@ -26,8 +26,9 @@
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
 //! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms. So they rarely get a lock that
 //!   the tasks of another client want without a break. Use [`Fairness::QUEUE`] for such locks.
-//! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline.
-//!   So the client warns for each node that `CLIENT KILL` is not allowed, even if your user has that right.
+//! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline,
+//!   or shortens it to 2 s if it is the mark of a job. So the client warns for each node that `CLIENT KILL` is not allowed, even if
+//!   your user has that right.
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.
