@@ -213,6 +213,11 @@ impl CoreClient {
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.cluster.map_asked_at = sent;
             self.locks.set_slots(map);
+            // without its connection, such a node owes no answer, and the release goes to the new node
+            for node in self.locks.cx.stalled_with_moved_releases() {
+                let why = "it does not answer, and one of its slots has moved";
+                self.cut(node, Problem::Disconnected(why.into()));
+            }
             let others = self.nodes().difference(primaries.union(seeds));
             if !is_old {
                 whole &= self.retire(others);

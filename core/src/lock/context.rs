@@ -468,6 +468,20 @@ impl Context {
         }
     }
 
+    /// The stalled nodes whose answer holds up a release, although its slot is on another node by now.
+    pub(crate) fn stalled_with_moved_releases(&self) -> NodeSet {
+        let releases = self.releases.values().filter(|it| !it.redirects.any());
+        let owing = releases.fold(NodeSet::EMPTY, |nodes, release| {
+            let voters = self.topology.voters(release.keys.first());
+            nodes.union(
+                release
+                    .pending
+                    .difference(voters.unwrap_or(release.pending)),
+            )
+        });
+        owing.intersection(self.nodes.connected.difference(self.nodes.responsive))
+    }
+
     /// Handles slots of the cluster that have moved.
     pub(crate) fn retarget_releases(&mut self) {
         for id in self.releases.ids() {

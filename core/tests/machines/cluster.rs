@@ -1278,22 +1278,27 @@ fn renew(world: &mut World, lock: LockId) {
 
 /// `b` keeps other slots, so the client does not drop it.
 #[test]
-fn a_renewal_leaves_a_frozen_node_that_has_lost_the_slot() {
-    let mut world = World::halves();
-    let lock = hold(&mut world);
-    renew(&mut world, lock);
-    assert!(world.sent("b").contains(script::EXTEND.sha));
-    let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
-    for millis in (1_000..3_500).step_by(100) {
-        world.to(millis);
-        let sent = world.sent("a");
-        if sent.contains(script::EXTEND.sha) {
-            return;
-        } else if sent.contains(SLOTS) {
-            world.receive("a", &map);
+fn a_renewal_or_release_leaves_a_frozen_node_that_has_lost_the_slot() {
+    for script in [script::EXTEND, script::RELEASE] {
+        let mut world = World::halves();
+        let lock = hold(&mut world);
+        if script == script::EXTEND {
+            renew(&mut world, lock);
+        } else {
+            world.client.release(world.now, lock).unwrap();
         }
+        assert!(world.sent("b").contains(script.sha));
+        let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
+        let has_left = (1_000..3_500).step_by(100).any(|millis| {
+            world.to(millis);
+            let sent = world.sent("a");
+            if sent.contains(SLOTS) {
+                world.receive("a", &map);
+            }
+            sent.contains(script.sha)
+        });
+        assert!(has_left, "it still waits for the frozen node");
     }
-    panic!("the renewal still waits for the frozen node");
 }
 
 /// The frozen node gets about 1,000 renewals, and the other leases wait for its answers.
