@@ -926,7 +926,11 @@ impl Acquisition {
                 }
                 Next::Stay
             }
-
+            State::BackingOff(plan) if grants && !plan.held_on.is_empty() => {
+                let held_on = plan.held_on;
+                self.on_voter_back(cx, held_on);
+                Next::Stay
+            }
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
     }

@@ -287,6 +287,14 @@ impl Acquisition {
         self.try_again(cx.now + pause);
     }
 
+    /// A node votes again. The lock may not need the nodes `held_on` any more, and no message would tell it so.
+    pub(super) fn on_voter_back(&mut self, cx: &mut Context, held_on: NodeSet) {
+        if self.could_win_without(cx, held_on) {
+            let pause = cx.random.jitter(cx.config.timing.retry.longest);
+            self.try_again(cx.now + pause);
+        }
+    }
+
     /// Makes sure that the next round starts at `at` or earlier, if the lock is in a pause.
     fn try_again(&mut self, at: Instant) {
         if let State::BackingOff(plan) = &mut self.state
@@ -303,12 +311,12 @@ impl Acquisition {
         self.quorum_free_in(cx, group, voting, held_on)
     }
 
-    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few nodes are free at present.
+    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few voting nodes are free at present.
     fn can_rely_on_messages(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         self.request.adopts.is_none()
             && group.suffices_with(self.subscribed_on)
-            && !group.suffices_without(held_on)
+            && !group.suffices_with(cx.nodes.granting.difference(held_on))
     }
 
     /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.

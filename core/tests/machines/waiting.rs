@@ -3,10 +3,10 @@
 use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorlock_core::commands::Operation;
+use quorlock_core::commands::{NodeState, Operation};
 use quorlock_core::event::{AcquireFailure, LeaseLostCause};
 use quorlock_core::server::counter;
-use quorlock_core::{Event, LockId, Problem, Wait};
+use quorlock_core::{Event, LockId, NodeId, Problem, Wait};
 
 use crate::support::told::{
     CHANNEL, LEFT, asks_by, connect, free, look_around, pass, refuse, waiting, waiting_in, world,
@@ -48,6 +48,34 @@ fn woken_when_a_quorum_can_be_free() {
     }
     free(&mut world, 2);
     assert!(asks_by(&mut world, 1), "at once");
+}
+
+/// No message comes for the key on the first node, because it belongs to a client that has crashed.
+#[test]
+fn a_waiter_asks_soon_if_a_node_that_it_needs_is_back() {
+    let mut world = world(3);
+    world
+        .set
+        .handle_node(world.now, node(2), NodeState::Stalled);
+    world.acquire(Wait::Forever);
+    let granted = (0..1_000).find(|now| {
+        pass(&mut world, *now);
+        if *now == 50 {
+            connect(&mut world, 2);
+        }
+        while let Some(command) = world.next_command() {
+            for index in command.to.iter().map(NodeId::index) {
+                let is_held = index == 0 && command.operation() == Operation::Acquire;
+                world.answer(
+                    index,
+                    &command,
+                    if is_held { held(60_000) } else { Said::Done },
+                );
+            }
+        }
+        matches!(world.poll_event(), Some(Event::Acquired(_)))
+    });
+    assert!(granted.is_some_and(|at| at <= 251), "{granted:?}");
 }
 
 /// Another client was faster on one node, and gives it back. The other node is free all the time, so it has nothing to report.

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use quorlock_core::{Fairness, Replication, RestartCheck, Timing};
 use quorlock_simulation::plan::{
-    Clock, Distance, Ending, Fault, FaultKind, Finish, Network, Operation, Plan, Replicas,
+    Clock, Distance, Ending, Fault, FaultKind, Finish, Memory, Network, Operation, Plan, Replicas,
     Settings, Weather,
 };
 use quorlock_simulation::run;
@@ -249,4 +249,50 @@ fn a_hundred_clients_get_one_lock_one_after_the_other() {
     };
     let outcome = run(&plan);
     assert_eq!((outcome.violation, outcome.tally.acquired), (None, 100));
+}
+
+/// Clients in several regions wait for one lock, and hold it for a moment. Each has these round trips to three nodes, in ms.
+fn regions(seed: u64, round_trips: &[[u64; 3]], span: Duration) -> Plan {
+    let mut plan = plan(seed, round_trips.len(), 3);
+    plan.settings.max_ttl = ms(10_000);
+    let link = |link: usize| {
+        let way = ms(round_trips[link / 3][link % 3]) / 2;
+        Distance {
+            client: link / 3,
+            node: link % 3,
+            to_node: way,
+            to_client: way,
+        }
+    };
+    plan.network = Network::Fixed {
+        delay: WAY,
+        except: (0..round_trips.len() * 3).map(link).collect(),
+    };
+    let waits = |client| Operation {
+        ttl: ms(10_000),
+        patience: Some(span * 2),
+        hold: ms(300),
+        ..Operation::new(client, BEGIN)
+    };
+    plan.operations = (0..round_trips.len()).map(waits).collect();
+    plan.ending = Ending::Stop { at: BEGIN + span };
+    plan
+}
+
+/// The losers of the tie-break must leave their near node to the winner, whose command takes long to get there.
+#[test]
+fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
+    let mut round_trips = [[300, 1, 1]; 10];
+    round_trips[..2].fill([1, 300, 1]);
+    let grants = |seed| {
+        let mut plan = regions(seed, &round_trips, ms(20_000));
+        let kind = FaultKind::Restart {
+            node: 2,
+            down: ms(60_000),
+            memory: Memory::Kept,
+        };
+        plan.faults.push(Fault { at: ms(0), kind });
+        run(&plan).tally.acquired
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
 }
