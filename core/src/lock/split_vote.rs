@@ -156,16 +156,17 @@ pub(super) fn late_nodes(
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, the vote of a slow node may be our only chance. But that node may hang by now.
-    let is_patient = is_early && round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
+    let is_alone = round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
+    let may_be_alive = is_early || cx.now < round.started + cx.config.timing.stall_after;
     // Keep our grants where the key of the former holder was deleted. If we released them, other waiters would think that the
     // former holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
     if protects_holder
         || may_wait_for_replicas(cx, round)
-        || is_patient && needs_slow_nodes(request, history, round)
+        || is_alone && is_early && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
-    } else if is_patient || request.adopts.is_some() {
+    } else if is_alone && may_be_alive || request.adopts.is_some() {
         cx.nodes.late_at(cx.now).difference(history.granted_lately)
     } else {
         cx.nodes.late_at(cx.now)

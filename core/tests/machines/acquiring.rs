@@ -1161,18 +1161,20 @@ fn a_waiter_does_not_pause_for_a_node_that_sends_no_messages() {
     }
 }
 
-/// Node 0 is free, node 1 has a key that stays, and node 2 is free but 30 ms away.
+/// Node 0 is free, node 1 has a key that stays, and node 2 is free but 30 or 600 ms away.
 #[test]
 fn a_waiter_waits_for_a_slow_node_that_it_needs() {
     let (old_lease, mark) = (TTL / 2, 40 * 24 * 3_600_000);
-    for left in [old_lease, mark] {
+    for (left, away) in [(old_lease, 30), (mark, 30), (mark, 600)] {
         let mut world = world_of(&quorlock_core::Config {
             max_ttl: Ttl::from_millis(10_000),
             ..config(3)
         });
-        world.acquire(Wait::Forever);
+        let mut request = World::request(Wait::Forever);
+        request.ttl = Ttl::from_millis(10_000);
+        world.set.acquire(world.now, request).unwrap();
         let mut slow = Vec::new();
-        let is_granted = (0..400).any(|now| {
+        let is_granted = (0..away * 13).any(|now| {
             world.now = at(now);
             world.set.handle_timeout(world.now);
             for (_, command) in slow.extract_if(.., |(due, _)| *due == now) {
@@ -1183,12 +1185,12 @@ fn a_waiter_waits_for_a_slow_node_that_it_needs() {
                     for (index, said) in [(0, Said::Done), (1, held(left))] {
                         world.answer(index, &command, said);
                     }
-                    slow.push((now + 30, command));
+                    slow.push((now + away, command));
                 }
             }
             matches!(world.poll_event(), Some(Event::Acquired(_)))
         });
-        assert!(is_granted, "{left} ms");
+        assert!(is_granted, "{left} ms left, {away} ms away");
     }
 }
 
