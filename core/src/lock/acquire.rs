@@ -507,11 +507,13 @@ impl Acquisition {
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
         let is_current = self.attempt == attempt;
-        if answer == Ok(AcquireReply::Granted)
-            && let Some(history) = &mut self.history
-        {
-            history.former_holder.on_granted(cx.now, node, attempt);
-            history.granted_lately.insert(node);
+        if let Some(history) = &mut self.history {
+            if answer == Ok(AcquireReply::Granted) {
+                history.former_holder.on_granted(cx.now, node, attempt);
+                history.granted_lately.insert(node);
+            } else if answer.is_ok() && self.request.adopts.is_some() {
+                history.granted_lately.insert(node);
+            }
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {

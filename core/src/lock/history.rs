@@ -35,7 +35,7 @@ pub(crate) struct History {
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
-    /// late.
+    /// late. For an adoption, any answer counts, because a refusal may show that it must give up.
     pub(super) granted_lately: NodeSet,
 }
 

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use quorlock_core::commands::{Instruction, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, Owner, Problem,
+    AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, NodeId, Owner, Problem,
     RequestError, RestartCheck, ServerError, Ttl, UnknownLock, Wait,
 };
 
@@ -1134,6 +1134,47 @@ fn an_adoption_does_not_wait_for_a_node_that_is_not_asked() {
     };
     world.set.acquire(world.now, request).unwrap();
     assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
+}
+
+/// Another worker has got the ticket on two nodes. One is so far away that a round must wait for its answer.
+#[test]
+fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
+    let mut world = World::new(3);
+    let request = AcquireRequest {
+        adopts: Some(Detached {
+            owner: other_owner(),
+            token: None,
+        }),
+        ttl: Ttl::from_millis(10_000),
+        ..World::request(Wait::Until(at(10_000)))
+    };
+    world.set.acquire(world.now, request).unwrap();
+    let mut slow = Vec::new();
+    let failed = (0..5_000).find_map(|now| {
+        world.run_to(now);
+        for (_, index, command) in slow.extract_if(.., |(due, _, _)| *due == now) {
+            world.answer(
+                index,
+                &command,
+                both(Said::Missing, Said::HeldByOther(None)),
+            );
+        }
+        while let Some(command) = world.next_command() {
+            for index in command.to.iter().map(NodeId::index) {
+                match index {
+                    _ if command.operation() != Operation::HandOver => {}
+                    0 => world.answer(0, &command, both(Said::Done, Said::Done)),
+                    _ => slow.push((now + [0, 450, 20][index], index, command.clone())),
+                }
+            }
+        }
+        world.poll_event()
+    });
+    let reason = failure(failed.expect("an error")).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
 }
 
 /// One node is down, and one answers late. Only that node can show whether the ticket was used.
