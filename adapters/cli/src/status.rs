@@ -219,7 +219,8 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
     };
     let is_ours = match &former.holder {
         Holder::Held { owner, .. } => Owner::from_text(owner).is_some(),
-        other => matches!(other, Holder::Done(_)),
+        Holder::Done(_) => true,
+        Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
     };
     is_kept.then_some(if lacks_answers(former) || lacks_answers(now) {
         "too few nodes have answered in time, so the holder may still have the lock; \
