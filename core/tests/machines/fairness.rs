@@ -217,9 +217,8 @@ fn a_waiter_named_by_too_few_nodes_asks_a_little_later() {
     assert!(asks_by(&mut world, 10), "or have no place for this waiter");
 }
 
-/// One node has named this waiter. A late refusal of another node must not delay it.
-#[test]
-fn a_late_refusal_does_not_delay_the_named_waiter() {
+/// A waiter that five nodes have refused. It has subscribed, and asks again by this command.
+fn in_second_round() -> (World, Command) {
     let mut world = world_of(&fair(5));
     world.acquire(Wait::Forever);
     let first = world.command(Operation::Acquire);
@@ -227,6 +226,13 @@ fn a_late_refusal_does_not_delay_the_named_waiter() {
     let listen = world.command(Operation::Subscribe);
     world.answer_all(&listen, &Said::Done);
     let second = world.command(Operation::Acquire);
+    (world, second)
+}
+
+/// One node has named this waiter. A late refusal of another node must not delay it.
+#[test]
+fn a_late_refusal_does_not_delay_the_named_waiter() {
+    let (mut world, second) = in_second_round();
     world.answer(0, &second, held(LEFT));
     tell(&mut world, 0, &turn(&second).text());
     for index in 1..4 {
@@ -249,13 +255,7 @@ fn a_late_refusal_does_not_delay_the_named_waiter() {
 /// The places on the fast nodes expire while the answers of the slow ones arrive.
 #[test]
 fn a_late_refusal_does_not_delay_the_renewal_of_a_place() {
-    let mut world = world_of(&fair(5));
-    world.acquire(Wait::Forever);
-    let first = world.command(Operation::Acquire);
-    refuse(&mut world, &first, &held(LEFT));
-    let listen = world.command(Operation::Subscribe);
-    world.answer_all(&listen, &Said::Done);
-    let second = world.command(Operation::Acquire);
+    let (mut world, second) = in_second_round();
     for index in 0..3 {
         world.answer(index, &second, held(LEFT));
     }
