@@ -199,7 +199,7 @@ impl Acquisition {
         let at = if !self.could_win_without(cx, held_on) {
             if is_fair {
                 soon(cx)
-            } else if self.can_rely_on_messages(cx, held_on.intersection(self.subscribed_on)) {
+            } else if self.can_rely_on_messages(cx, held_on) {
                 // fewer leases have to end now
                 let Some(left) = self.until_expiry(cx, held_on) else {
                     return Next::Stay;
@@ -289,7 +289,7 @@ impl Acquisition {
 
     /// A node votes again. The lock may not need the nodes `held_on` any more, and no message would tell it so.
     pub(super) fn on_voter_back(&mut self, cx: &mut Context, held_on: NodeSet) {
-        if self.could_win_without(cx, held_on) {
+        if !self.can_rely_on_messages(cx, held_on) {
             let pause = cx.random.jitter(cx.config.timing.retry.longest);
             self.try_again(cx.now + pause);
         }
@@ -311,12 +311,14 @@ impl Acquisition {
         self.quorum_free_in(cx, group, voting, held_on)
     }
 
-    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and too few voting nodes are free at present.
+    /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and no quorum can be free until one of them
+    /// does.
     fn can_rely_on_messages(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let will_report = held_on.intersection(self.subscribed_on);
         self.request.adopts.is_none()
             && group.suffices_with(self.subscribed_on)
-            && !group.suffices_with(cx.nodes.granting.difference(held_on))
+            && !group.suffices_with(cx.nodes.granting.difference(will_report))
     }
 
     /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_core::commands::{NodeState, Operation};
 use quorlock_core::event::{AcquireFailure, LeaseLostCause};
 use quorlock_core::server::counter;
-use quorlock_core::{Event, LockId, NodeId, Problem, Wait};
+use quorlock_core::{Event, LockId, NodeId, Problem, Ttl, Wait};
 
 use crate::support::told::{
     CHANNEL, LEFT, asks_by, connect, free, look_around, pass, refuse, waiting, waiting_in, world,
@@ -50,32 +50,60 @@ fn woken_when_a_quorum_can_be_free() {
     assert!(asks_by(&mut world, 1), "at once");
 }
 
-/// No message comes for the key on the first node, because it belongs to a client that has crashed.
-#[test]
-fn a_waiter_asks_soon_if_a_node_that_it_needs_is_back() {
-    let mut world = world(3);
-    world
-        .set
-        .handle_node(world.now, node(2), NodeState::Stalled);
+/// When a waiter gets the lock. The first node has another key until `freed_at`, and the last one is frozen until `thawed_at`. No
+/// node sends a message.
+fn granted_at(mut world: World, freed_at: u64, thawed_at: u64) -> Option<u64> {
     world.acquire(Wait::Forever);
-    let granted = (0..1_000).find(|now| {
+    (0..1_000).find(|now| {
         pass(&mut world, *now);
-        if *now == 50 {
+        if *now == 40 {
+            world
+                .set
+                .handle_node(world.now, node(2), NodeState::Stalled);
+        } else if *now == thawed_at {
             connect(&mut world, 2);
         }
         while let Some(command) = world.next_command() {
             for index in command.to.iter().map(NodeId::index) {
-                let is_held = index == 0 && command.operation() == Operation::Acquire;
-                world.answer(
-                    index,
-                    &command,
-                    if is_held { held(60_000) } else { Said::Done },
-                );
+                let is_acquire = command.operation() == Operation::Acquire;
+                match index {
+                    0 if is_acquire && *now < freed_at => world.answer(0, &command, held(60_000)),
+                    2 if *now < thawed_at => {}
+                    _ => world.answer(index, &command, Said::Done),
+                }
             }
         }
         matches!(world.poll_event(), Some(Event::Acquired(_)))
-    });
-    assert!(granted.is_some_and(|at| at <= 251), "{granted:?}");
+    })
+}
+
+/// The key on the first node belongs to a client that has crashed. The last node is late, so the waiter needs two rounds.
+#[test]
+fn a_waiter_asks_soon_if_a_node_that_it_needs_is_back() {
+    let mut config = config(3);
+    config.max_ttl = Ttl::from_millis(10_000);
+    for thawed_at in (50..500).step_by(50) {
+        let granted = granted_at(world_of(&config), u64::MAX, thawed_at);
+        assert!(
+            granted.is_some_and(|at| at <= thawed_at + 402),
+            "{thawed_at}: {granted:?}"
+        );
+    }
+}
+
+#[test]
+fn a_waiter_does_not_rely_on_a_node_that_sends_no_messages() {
+    for freed_at in (50..500).step_by(50) {
+        let mut world = World::unconnected(&config(3));
+        world.ready(0);
+        connect(&mut world, 1);
+        connect(&mut world, 2);
+        let granted = granted_at(world, freed_at, u64::MAX);
+        assert!(
+            granted.is_some_and(|at| at <= freed_at + 201),
+            "{freed_at}: {granted:?}"
+        );
+    }
 }
 
 /// Another client was faster on one node, and gives it back. The other node is free all the time, so it has nothing to report.
