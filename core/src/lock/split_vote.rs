@@ -166,7 +166,7 @@ pub(super) fn late_nodes(
         || is_alone && is_early && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
-    } else if is_alone && may_be_alive || request.adopts.is_some() {
+    } else if may_be_alive && (is_alone || request.adopts.is_some()) {
         cx.nodes.late_at(cx.now).difference(history.granted_lately)
     } else {
         cx.nodes.late_at(cx.now)

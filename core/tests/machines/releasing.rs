@@ -1177,6 +1177,37 @@ fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
     );
 }
 
+/// The other worker has the second node, and needs the first one.
+#[test]
+fn an_adoption_does_not_keep_its_node_for_one_that_has_answered_and_frozen() {
+    let mut world = World::new(3);
+    let request = AcquireRequest {
+        adopts: Some(Detached {
+            owner: other_owner(),
+            token: None,
+        }),
+        ttl: Ttl::from_millis(10_000),
+        ..World::request(Wait::Until(at(10_000)))
+    };
+    world.set.acquire(world.now, request).unwrap();
+    let (mut first, mut kept_since) = (None, 0);
+    for now in 0..3_000 {
+        world.run_to(now);
+        if let (150, Some(command)) = (now, &first) {
+            world.answer(2, command, both(Said::Missing, Said::HeldByOther(None)));
+        }
+        while let Some(command) = world.next_command() {
+            kept_since = now;
+            world.answer(0, &command, both(Said::Done, Said::Done));
+            if command.to.contains(node(1)) {
+                world.answer(1, &command, both(held(10_000), held(10_000)));
+            }
+            first.get_or_insert(command);
+        }
+        assert!(now < kept_since + 1_100, "since {kept_since}");
+    }
+}
+
 /// One node is down, and one answers late. Only that node can show whether the ticket was used.
 #[test]
 fn an_adoption_waits_for_the_answer_that_decides_its_error() {
