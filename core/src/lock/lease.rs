@@ -776,11 +776,10 @@ impl Lease {
         }
         // the key may have expired on a node that has missed the last renewal
         let has_missed = |it: Renewal| it.failed.union(it.asked_later).contains(node);
-        let is_in_doubt =
-            !self.confirmed.contains(node) || self.upkeep.renewal.is_some_and(has_missed);
-        let needs_renewal = self.upkeep.failures > 0
-            || !self.may_hold.contains(node)
-            || is_in_doubt && self.upkeep.returned.insert(node);
+        let is_in_doubt = !self.may_hold.intersection(self.confirmed).contains(node)
+            || self.upkeep.renewal.is_some_and(has_missed);
+        let needs_renewal =
+            self.upkeep.failures > 0 || is_in_doubt && self.upkeep.returned.insert(node);
         let renewal = self.open_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);

@@ -1390,6 +1390,20 @@ fn a_node_that_has_missed_a_renewal_gets_one_when_it_is_back() {
 }
 
 #[test]
+fn a_node_that_was_down_at_the_grant_causes_only_one_early_renewal() {
+    let mut world = World::new(3);
+    world.down(2);
+    world.hold();
+    world.ready(2);
+    let extend = renewed_without_the_last_node(&mut world, 1);
+    world.answer(2, &extend, Said::ConnectionLost);
+    world.down(2);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
+    world.no_command();
+}
+
+#[test]
 fn a_node_whose_acquire_was_lost_gets_a_renewal_when_it_is_back() {
     let mut world = World::new(3);
     world.acquire(Wait::Try);
