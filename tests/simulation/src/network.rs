@@ -244,7 +244,9 @@ impl World<'_> {
             let whole = input.len() == request.len;
             let copy = (whole && server.is_repeated(self.now, &request)).then(|| input.clone());
             let numbers = [it.client as u64, node as u64, self.now, output.len() as u64];
-            let error = error_for(self.plan, &request, self.now, numbers).filter(|_| it.fed == 0);
+            // a real server answers `HELLO` even while it is busy or loading; the client sends this one after an unsubscribe
+            let may_fail = it.fed == 0 && input[..] != b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n"[..];
+            let error = error_for(self.plan, &request, self.now, numbers).filter(|_| may_fail);
             let executed = match error {
                 Some(error) => server.refuse(self.now, &request, error, input, &mut output),
                 None => server.execute(self.now, session, &request, input, &mut output),
