@@ -470,15 +470,12 @@ impl Context {
 
     /// The stalled nodes whose answer holds up a release, although its slot is on another node by now.
     pub(crate) fn stalled_with_moved_releases(&self) -> NodeSet {
-        let releases = self.releases.values().filter(|it| !it.redirects.any());
-        let owing = releases.fold(NodeSet::EMPTY, |nodes, release| {
-            let voters = self.topology.voters(release.keys.first());
-            nodes.union(
-                release
-                    .pending
-                    .difference(voters.unwrap_or(release.pending)),
-            )
-        });
+        let mut owing = NodeSet::EMPTY;
+        for release in self.releases.values().filter(|it| !it.redirects.any()) {
+            if let Some(voters) = self.topology.voters(release.keys.first()) {
+                owing = owing.union(release.pending.difference(voters));
+            }
+        }
         owing.intersection(self.nodes.connected.difference(self.nodes.responsive))
     }
 
