@@ -1346,6 +1346,17 @@ fn renewed_without_the_last_node(world: &mut World, now: u64) -> Command {
     extend
 }
 
+/// Two nodes execute the command. The last one loses its connection instead, and is back at once.
+fn reconnect_the_last_node(world: &mut World, command: &Command) {
+    for index in 0..2 {
+        world.answer(index, command, Said::Done);
+    }
+    world.answer(2, command, Said::ConnectionLost);
+    world.down(2);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
+}
+
 /// Such a node is stalled at each of its answers, or the next renewal has begun by then.
 #[test]
 fn a_slow_node_is_repaired() {
@@ -1377,15 +1388,7 @@ fn a_node_that_has_missed_a_renewal_gets_one_when_it_is_back() {
     let extend = world.command(Operation::Extend);
     assert_eq!(extend.to, nodes(&[0, 1, 2]));
     // a node that comes and goes must not make all locks renew each time
-    for (index, said) in [Said::Done, Said::Done, Said::ConnectionLost]
-        .into_iter()
-        .enumerate()
-    {
-        world.answer(index, &extend, said);
-    }
-    world.down(2);
-    world.ready(2);
-    world.set.handle_timeout(world.now);
+    reconnect_the_last_node(&mut world, &extend);
     world.no_command();
 }
 
@@ -1408,14 +1411,6 @@ fn a_node_whose_acquire_was_lost_gets_a_renewal_when_it_is_back() {
     let mut world = World::new(3);
     world.acquire(Wait::Try);
     let acquire = world.command(Operation::Acquire);
-    for (index, said) in [Said::Done, Said::Done, Said::ConnectionLost]
-        .into_iter()
-        .enumerate()
-    {
-        world.answer(index, &acquire, said);
-    }
-    world.down(2);
-    world.ready(2);
-    world.set.handle_timeout(world.now);
+    reconnect_the_last_node(&mut world, &acquire);
     world.command(Operation::Extend);
 }

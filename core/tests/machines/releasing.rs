@@ -1136,9 +1136,8 @@ fn an_adoption_does_not_wait_for_a_node_that_is_not_asked() {
     assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
 }
 
-/// Another worker has got the ticket on two nodes. One is so far away that a round must wait for its answer.
-#[test]
-fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
+/// A client of three nodes begins an adoption. Its lease is long, so its rounds can wait for slow nodes.
+fn adopting_for_ten_seconds() -> World {
     let mut world = World::new(3);
     let request = AcquireRequest {
         adopts: Some(Detached {
@@ -1149,6 +1148,13 @@ fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
         ..World::request(Wait::Until(at(10_000)))
     };
     world.set.acquire(world.now, request).unwrap();
+    world
+}
+
+/// Another worker has got the ticket on two nodes. One is so far away that a round must wait for its answer.
+#[test]
+fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
+    let mut world = adopting_for_ten_seconds();
     let mut slow = Vec::new();
     let failed = (0..5_000).find_map(|now| {
         world.run_to(now);
@@ -1180,16 +1186,7 @@ fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
 /// The other worker has the second node, and needs the first one.
 #[test]
 fn an_adoption_does_not_keep_its_node_for_one_that_has_answered_and_frozen() {
-    let mut world = World::new(3);
-    let request = AcquireRequest {
-        adopts: Some(Detached {
-            owner: other_owner(),
-            token: None,
-        }),
-        ttl: Ttl::from_millis(10_000),
-        ..World::request(Wait::Until(at(10_000)))
-    };
-    world.set.acquire(world.now, request).unwrap();
+    let mut world = adopting_for_ten_seconds();
     let (mut first, mut kept_since) = (None, 0);
     for now in 0..3_000 {
         world.run_to(now);
