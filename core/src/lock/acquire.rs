@@ -879,41 +879,14 @@ impl Acquisition {
         }
     }
 
-    /// A node has started or stopped voting. If it starts while a round is open, it takes part in the round as soon as a quorum
-    /// votes. If it stops, its grant may no longer count. If the lock waits because too few nodes could be reached, the next round
-    /// starts as soon as a quorum votes.
+    /// A node has started or stopped voting. If the lock waits because too few nodes could be reached, the next round starts as
+    /// soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let grants = cx.nodes.granting.contains(node);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
-                let before = *round;
-                if has_doubtful_grant(cx, round, node) {
-                    // the node stays in `asked`, so it gets our release
-                    round.granted.remove(node);
-                    round.count(node, Vote::Failed);
-                }
-                // a node that has stalled since we asked it is still connected, so the client compares its clock with new ones
-                let stalled = round.asked.intersection(cx.nodes.connected).iter();
-                let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
-                let trusted = cx.nodes.granting.union(stalled.collect());
-                let history = self.history.as_ref();
-                let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
-                let declined = refusers.intersection(round.failed).difference(node.into());
-                let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
-                if fresh.is_empty() {
-                    let is_open = round.decision() != Decision::Lost && *round == before;
-                    return if is_open { Next::Stay } else { self.decide(cx) };
-                }
-                if before.asked.union(before.asked_again).is_empty() {
-                    // no node has the token yet, and by now the clocks are known
-                    let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
-                    let seen = self.history.as_ref().and_then(|it| it.counters.highest());
-                    round.token = cx.config.fencing.propose(seen, server_us);
-                    cx.joined_at = cx.now;
-                }
-                self.ask(cx, fresh, false);
-                Next::Stay
+                self.on_voter_change(cx, node)
             }
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
@@ -935,6 +908,41 @@ impl Acquisition {
             }
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
         }
+    }
+
+    /// A node of the open round has started or stopped voting. If it starts, it takes part as soon as a quorum votes. If it stops,
+    /// its grant may no longer count.
+    fn on_voter_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
+        let State::Acquiring(round) = &mut self.state else {
+            return Next::Stay;
+        };
+        let before = *round;
+        if has_doubtful_grant(cx, round, node) {
+            // the node stays in `asked`, so it gets our release
+            round.granted.remove(node);
+            round.count(node, Vote::Failed);
+        }
+        // a node that has stalled since we asked it is still connected, so the client compares its clock with new ones
+        let stalled = round.asked.intersection(cx.nodes.connected).iter();
+        let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
+        let trusted = cx.nodes.granting.union(stalled.collect());
+        let history = self.history.as_ref();
+        let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
+        let declined = refusers.intersection(round.failed).difference(node.into());
+        let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
+        if fresh.is_empty() {
+            let is_open = round.decision() != Decision::Lost && *round == before;
+            return if is_open { Next::Stay } else { self.decide(cx) };
+        }
+        if before.asked.union(before.asked_again).is_empty() {
+            // no node has the token yet, and by now the clocks are known
+            let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
+            let seen = history.and_then(|it| it.counters.highest());
+            round.token = cx.config.fencing.propose(seen, server_us);
+            cx.joined_at = cx.now;
+        }
+        self.ask(cx, fresh, false);
+        Next::Stay
     }
 }
 
