@@ -73,19 +73,13 @@ impl NodeGroup {
         if groups.is_empty() {
             groups.push(Self::only(urls(&args.nodes)?));
         }
-        if groups.iter().any(Self::may_lose_tls) {
-            return Err(Failed::usage(
-                "some nodes have TLS, and others have no scheme: write rediss:// or redis:// before each node",
-            ));
-        }
         let urls = groups.iter().flat_map(|it| &it.urls);
-        let over_tcp: Vec<NodeUrl> = urls
-            .filter_map(|url| url.parse().ok())
-            .filter(|it: &NodeUrl| !matches!(it.target(), Target::Fixed(Address::Unix(_))))
-            .collect();
+        let nodes = NodeUrl::parse_all(urls).map_err(Failed::usage)?;
+        let is_unix = |it: &&NodeUrl| matches!(it.target(), Target::Fixed(Address::Unix(_)));
+        let over_tcp: Vec<&NodeUrl> = nodes.iter().filter(|it| !is_unix(it)).collect();
         if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())
             && !over_tcp.is_empty()
-            && over_tcp.into_iter().all(|it| !it.into_config().tls)
+            && over_tcp.into_iter().all(|it| !it.clone().into_config().tls)
         {
             // the user expects encryption, and the first bytes would have the password
             return Err(Failed::usage(
@@ -101,15 +95,7 @@ impl NodeGroup {
     /// # Errors
     /// A URL is not valid.
     pub(crate) fn nodes(&self) -> Result<Vec<NodeUrl>, Failed> {
-        let parse = |url: &String| url.parse().map_err(Failed::usage);
-        self.urls.iter().map(parse).collect()
-    }
-
-    /// Whether the group is like `rediss://a,b`. The user may expect TLS for all nodes, but `b` would get the password without it.
-    fn may_lose_tls(&self) -> bool {
-        let has_tls = |url: &String| url.parse().is_ok_and(|it: NodeUrl| it.into_config().tls);
-        let is_bare_host = |url: &String| !url.contains("://") && !url.starts_with('/');
-        self.urls.iter().any(has_tls) && self.urls.iter().any(is_bare_host)
+        NodeUrl::parse_all(&self.urls).map_err(Failed::usage)
     }
 
     const fn only(urls: Vec<String>) -> Self {

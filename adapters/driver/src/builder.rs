@@ -59,15 +59,13 @@ impl Builder {
     /// Adds lock nodes by their URLs; see [`NodeUrl`] for the forms.
     ///
     /// # Errors
-    /// A URL is not valid. The error is about the first one.
+    /// See [`NodeUrl::parse_all`].
     pub fn nodes<I>(mut self, urls: I) -> Result<Self, UrlError>
     where
         I: IntoIterator,
         I::Item: AsRef<str>,
     {
-        for url in urls {
-            self.nodes.push(url.as_ref().parse()?);
-        }
+        self.nodes.extend(NodeUrl::parse_all(urls)?);
         Ok(self)
     }
 
@@ -84,15 +82,13 @@ impl Builder {
     /// are lost, unless they wait for [`replicas`](Self::replicas): see the project's `core/docs/cluster.md`.
     ///
     /// # Errors
-    /// A URL is not valid. The error is about the first one.
+    /// See [`NodeUrl::parse_all`].
     pub fn cluster<I>(mut self, urls: I) -> Result<Self, UrlError>
     where
         I: IntoIterator,
         I::Item: AsRef<str>,
     {
-        for url in urls {
-            self.seeds.push(url.as_ref().parse()?);
-        }
+        self.seeds.extend(NodeUrl::parse_all(urls)?);
         Ok(self)
     }
 
@@ -376,6 +372,21 @@ mod tests {
             error.contains("h:6379 and h:6379/1 are one server"),
             "{error}"
         );
+    }
+
+    #[cfg(feature = "tls")]
+    #[test]
+    fn a_host_without_a_scheme_is_refused_beside_one_with_tls() {
+        let nodes = |urls| Builder::new(|| Err(io::Error::other("none here"))).nodes(urls);
+        let error = nodes([":s3cret@a", "rediss://b"]).unwrap_err().to_string();
+        assert!(error.starts_with("***@a: another node has TLS"), "{error}");
+        for urls in [
+            ["redis://a", "rediss://b"],
+            ["/a", "rediss://b"],
+            ["a", "b"],
+        ] {
+            assert!(nodes(urls).is_ok(), "{urls:?}");
+        }
     }
 
     #[test]

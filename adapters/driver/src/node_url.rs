@@ -37,6 +37,33 @@ pub struct NodeUrl {
 }
 
 impl NodeUrl {
+    /// Parses the URLs of several nodes.
+    ///
+    /// # Errors
+    /// A URL is not valid; the error is about the first one. Or the list is like `rediss://a` and `b`: the user may expect TLS for
+    /// both, but `b` would get the password without it.
+    pub fn parse_all<I>(urls: I) -> Result<Vec<Self>, UrlError>
+    where
+        I: IntoIterator,
+        I::Item: AsRef<str>,
+    {
+        let (mut nodes, mut bare_host) = (Vec::<Self>::new(), None);
+        for url in urls {
+            let text = url.as_ref().trim();
+            nodes.push(text.parse()?);
+            if split_scheme(text) == ("redis", text) {
+                bare_host.get_or_insert_with(|| redacted(text));
+            }
+        }
+        match bare_host {
+            Some(url) if nodes.iter().any(|it| it.config.tls) => Err(UrlError {
+                url,
+                fault: UrlFault::SchemeMissing,
+            }),
+            _ => Ok(nodes),
+        }
+    }
+
     /// The address of the node, or its sentinels.
     #[must_use]
     pub const fn target(&self) -> &Target {
@@ -288,6 +315,11 @@ pub enum UrlFault {
     /// Other text stands before the scheme, or its `://` is not complete.
     #[error("a URL must begin with its scheme and `://`, as in rediss://HOST")]
     SchemeBroken,
+    /// The URL has no scheme, while another one of the same list asks for TLS.
+    #[error(
+        "another node has TLS, and this one has no scheme: write rediss:// or redis:// before each node"
+    )]
+    SchemeMissing,
     /// The URL separates its sentinels by commas or white space.
     #[error("write several sentinels like this: redis+sentinel://A/NAME?sentinel=B&sentinel=C")]
     SentinelList,

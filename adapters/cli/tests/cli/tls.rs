@@ -308,6 +308,10 @@ fn a_password_in_the_wrong_place_is_not_shown() {
         ("URL status", "once for each"),
         ("status --shard eu=rediss://:s3cret@a,b", "before each node"),
         (
+            "list --shard eu=rediss://a --shard us=:s3cret@b",
+            "before each node",
+        ),
+        (
             "status --node rediss://a --node :s3cret@b",
             "before each node",
         ),
