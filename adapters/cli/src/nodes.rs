@@ -67,7 +67,7 @@ impl NodeGroup {
     /// All groups.
     ///
     /// # Errors
-    /// There are no nodes, a shard is not valid, no node uses the TLS settings, or it is unclear whether a node has TLS.
+    /// There are no nodes, a shard or a URL is not valid, a node has two passwords, or no node uses the TLS settings.
     pub(crate) fn all(args: &NodeArgs) -> Result<Vec<Self>, Failed> {
         let mut groups = shards(args)?;
         if groups.is_empty() {
@@ -75,6 +75,14 @@ impl NodeGroup {
         }
         let urls = groups.iter().flat_map(|it| &it.urls);
         let nodes = NodeUrl::parse_all(urls).map_err(Failed::usage)?;
+        let has_password = |it: &NodeUrl| it.clone().into_config().credentials.is_some();
+        if args.password_file.is_some() && nodes.iter().any(has_password) {
+            // an outer `quorlock run` may have passed on the variable, and its password is for other servers
+            return Err(Failed::usage(
+                "both a URL and the password file have a password: remove it from the URL and give its user as --user, \
+                 or leave out --password-file and unset QUORLOCK_PASSWORD_FILE",
+            ));
+        }
         let is_unix = |it: &&NodeUrl| matches!(it.target(), Target::Fixed(Address::Unix(_)));
         let over_tcp: Vec<&NodeUrl> = nodes.iter().filter(|it| !is_unix(it)).collect();
         if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())

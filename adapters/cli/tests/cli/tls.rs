@@ -315,7 +315,8 @@ fn a_password_in_the_wrong_place_is_not_shown() {
             "status --node rediss://a --node :s3cret@b",
             "before each node",
         ),
-        ("status --node URL --password-file s3cret", "name of a file"),
+        ("status --node a --password-file s3cret", "name of a file"),
+        ("status --node URL --password-file /dev/null", "both a URL"),
         ("status --key-file -----BEGIN_s3cret", "name of a file"),
         (
             "status --node rediss://a --cert-file /dev/null --key-file=-----BEGIN_s3cret",
