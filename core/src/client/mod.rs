@@ -247,12 +247,14 @@ impl CoreClient {
 
     /// The connection is established.
     pub fn handle_connected(&mut self, now: Instant, conn: Conn) {
-        let now = self.locks.advance(now);
+        let (now, timing) = (self.locks.advance(now), self.config.timing);
         if let Some(link) = self.link(conn)
             && link.phase == LinkPhase::Connecting
         {
             link.phase = LinkPhase::Handshake;
             link.session.open(now);
+            let at = link.check_handshake_at(now, &timing);
+            self.link_timers.set(conn.node().index(), at);
         }
     }
 
@@ -306,7 +308,7 @@ impl CoreClient {
     pub fn handle_probed(&mut self, now: Instant, conn: Conn) {
         let now = self.locks.advance(now);
         if let Some(link) = self.link(conn)
-            && link.phase == LinkPhase::Stalled
+            && matches!(link.phase, LinkPhase::Handshake | LinkPhase::Stalled)
         {
             link.answered_elsewhere(now);
             self.link_timers.set(conn.node().index(), now);
@@ -728,8 +730,8 @@ impl CoreClient {
             link.conn = Some(conn);
             link.phase = LinkPhase::Connecting;
             link.timeout_reason = None;
-            let timeout = self.locks.cx.now + self.config.timing.connect_timeout;
-            self.link_timers.set(node.index(), timeout);
+            link.connect_ends = self.locks.cx.now + self.config.timing.connect_timeout;
+            self.link_timers.set(node.index(), link.connect_ends);
             self.outputs.push_back(Output::Connect(conn));
         }
     }

@@ -23,6 +23,9 @@ use crate::wire::reply::Answer;
 /// connections at nearly the same time.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
+/// Why the client ends a connection after a probe.
+const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on another connection";
+
 /// How long a client and a server may disagree about a password that is being changed.
 const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
 
@@ -59,6 +62,8 @@ pub(crate) struct Link {
     pub(crate) credentials_change: bool,
     /// The end of the last connection that completed its handshake.
     last_accepted: Option<Instant>,
+    /// The deadline of the present attempt to connect, with its handshake.
+    pub(crate) connect_ends: Instant,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
@@ -150,6 +155,7 @@ impl Link {
             next_login: None,
             credentials_change: false,
             last_accepted: None,
+            connect_ends: Instant::NEVER,
             timeout_reason: None,
             failures: 0,
             ready_since: Instant::NEVER,
@@ -240,10 +246,31 @@ impl Link {
                 let reason = self.timeout_reason.as_deref();
                 LinkDuty::Disconnect(reason.unwrap_or("it took too long to connect"))
             }
-            LinkPhase::Handshake => LinkDuty::Disconnect(self.session.explain_timeout()),
+            LinkPhase::Handshake if self.connect_ends <= now => {
+                LinkDuty::Disconnect(self.session.explain_timeout())
+            }
+            LinkPhase::Handshake => self.handshake_health(now, timing),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
             LinkPhase::Ready | LinkPhase::Stalled => self.health(now, timing),
+        }
+    }
+
+    /// When to check a handshake that is open at `now`. A proxy may accept a connection and never serve it. If the node has worked
+    /// before, leases may depend on it, so the client probes it before the deadline.
+    pub(crate) fn check_handshake_at(&self, now: Instant, timing: &Timing) -> Instant {
+        match self.last_accepted {
+            Some(_) => self.connect_ends.min(now + timing.stall_after),
+            None => self.connect_ends,
+        }
+    }
+
+    fn handshake_health(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
+        match self.probed.map(|at| at + LAST_CHANCE) {
+            _ if self.session.has_answered() => LinkDuty::LookAt(self.connect_ends),
+            Some(dead_at) if dead_at <= now => LinkDuty::Disconnect(ONLY_THIS_IS_SILENT),
+            Some(dead_at) => LinkDuty::LookAt(dead_at.min(self.connect_ends)),
+            None => LinkDuty::Probe(self.check_handshake_at(now, timing)),
         }
     }
 
@@ -276,7 +303,7 @@ impl Link {
             if dead_at > now {
                 return LinkDuty::LookAt(dead_at);
             }
-            LinkDuty::Disconnect("no answer, while the server answers on another connection")
+            LinkDuty::Disconnect(ONLY_THIS_IS_SILENT)
         } else {
             let probe_at = self
                 .probe_at

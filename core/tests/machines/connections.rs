@@ -425,6 +425,36 @@ fn a_connection_is_replaced_where_only_it_is_silent() {
     }
 }
 
+/// A proxy has accepted the new connection, but does not serve it. The leases on the node can't wait for the connect timeout.
+#[test]
+fn a_silent_handshake_with_a_known_node_is_probed() {
+    for (is_probed, answers, ends) in [
+        (true, false, 2_300),
+        (true, true, 6_000),
+        (false, false, 6_000),
+    ] {
+        let mut wire = Wire::ready(config(1));
+        wire.break_off("reset");
+        wire.to(at(1_000));
+        wire.connect();
+        wire.sent();
+        wire.to(at(2_000));
+        assert_eq!(wire.asked(), Some(Output::Probe(wire.conn)));
+        wire.now = at(2_200);
+        if is_probed {
+            wire.client.handle_probed(wire.now, wire.conn);
+        }
+        if answers {
+            wire.receive(HELLO);
+        }
+        let ended = (23..=60).map(|it| it * 100).find(|time| {
+            wire.to(at(*time));
+            wire.asked() == Some(Output::Disconnect(wire.conn))
+        });
+        assert_eq!(ended, Some(ends));
+    }
+}
+
 /// The server answers, but each command waits behind many others.
 #[test]
 fn a_slow_server_is_neither_probed_nor_disconnected() {
