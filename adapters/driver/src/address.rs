@@ -93,44 +93,53 @@ pub(crate) async fn connect(
         let first = count % addresses.len().max(1);
         addresses.rotate_left(first);
     }
-    let mut stream = race(&**runtime, addresses).await?;
-    if let failures @ Some(_) = lookups.counter(address).cloned() {
-        stream = Box::new(CountedStream { stream, failures });
-    }
-    match tls {
+    let stream = race(&**runtime, addresses).await?;
+    let failure = lookups
+        .counter(address)
+        .cloned()
+        .map(|it| Failure(Some(it)));
+    let stream = match tls {
         #[cfg(feature = "tls")]
-        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await,
+        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
         #[cfg(not(feature = "tls"))]
         Some(tls) => match *tls {},
-        None => Ok(stream),
+        None => stream,
+    };
+    Ok(match failure {
+        Some(failure) => Box::new(CountedStream { stream, failure }),
+        None => stream,
+    })
+}
+
+/// Counts a failure when it is dropped, unless it is `None` by then.
+struct Failure(Option<Arc<AtomicUsize>>);
+
+impl Drop for Failure {
+    fn drop(&mut self) {
+        if let Some(failures) = &self.0 {
+            failures.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
-/// A stream that counts as a failure if it ends before the server has sent anything.
+/// A stream that counts as a failure if it ends before the server has sent anything. The TLS handshake does not count as an
+/// answer, because a proxy may complete it for a server that is gone.
 struct CountedStream {
     stream: Box<dyn Stream>,
-    /// `None` after the first bytes.
-    failures: Option<Arc<AtomicUsize>>,
+    failure: Failure,
 }
 
 impl Stream for CountedStream {
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let read = self.stream.poll_read(cx, buffer);
-        self.failures
-            .take_if(|_| matches!(read, Poll::Ready(Ok(1..))));
+        if matches!(read, Poll::Ready(Ok(1..))) {
+            self.failure.0 = None;
+        }
         read
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.stream.poll_write(cx, bytes)
-    }
-}
-
-impl Drop for CountedStream {
-    fn drop(&mut self) {
-        if let Some(failures) = &self.failures {
-            failures.fetch_add(1, Ordering::Relaxed);
-        }
     }
 }
 

@@ -16,8 +16,9 @@ use std::time::Instant;
 use futures_lite::future::block_on;
 use quorlock_driver::{
     Builder, Credentials, Guard, Limits, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing,
-    Ttl, Warning,
+    Tls, Ttl, Warning,
 };
+use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
@@ -287,6 +288,29 @@ fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
         drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
     }
     block_on(single.ready(Duration::from_secs(1))).unwrap_err();
+}
+
+#[test]
+fn a_seed_with_a_bad_certificate_does_not_hide_the_other_addresses_of_its_name() {
+    let (good, bad) = (
+        Certificates::new(None),
+        Certificates::new(Some(Flaw::Expired)),
+    );
+    let mut ports = [ports::free(), ports::free()];
+    ports.sort_unstable();
+    let options = Options::new().with_binary(Make::Redis7.program().unwrap());
+    let _bad = Server::start(&bad.secure(options.clone(), ports[0]));
+    let options = options.with_line("cluster-enabled yes");
+    let _good = Server::start(&good.secure(options, ports[1]));
+    let tls = Tls::new().ca_file(good.path("ca.pem")).unwrap();
+    let tls = tls.identity_files(good.path("client.pem"), good.path("client.key"));
+    let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let builder = with_names(Duration::ZERO, &addresses).cluster(["rediss://many"]);
+    let tls = tls.unwrap().server_name("127.0.0.1").unwrap();
+    let client = builder.unwrap().tls(tls).build().unwrap();
+    wait_until("the good seed", || {
+        client.nodes().iter().any(|node| node.problem.is_none())
+    });
 }
 
 #[test]
