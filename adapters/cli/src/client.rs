@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use quorlock_core::commands::ServerInfo;
 use quorlock_core::session::{Received, Session};
@@ -271,8 +272,15 @@ impl AdminConnection {
         patience: Duration,
     ) -> io::Result<Self> {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
-        let stream = within(connect_timeout, url.target().connect(&runtime)).await?;
-        let mut config = url.into_config();
+        let mut config = url.clone().into_config();
+        let connected = within(connect_timeout, url.target().connect(&runtime).map(Ok)).await;
+        let stream = match connected {
+            // a port without TLS may never answer the handshake
+            Err(late) if config.tls => Err(io::Error::other(format!(
+                "{late}, and check that this port has TLS"
+            ))),
+            connected => connected?,
+        }?;
         config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,

@@ -221,6 +221,14 @@ impl Tls {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 Err(io::Error::other(NO_ANSWER))
             }
+            Err(error)
+                if error.kind() == io::ErrorKind::UnexpectedEof
+                    || HUNG_UP.contains(&error.kind()) =>
+            {
+                Err(io::Error::other(format!(
+                    "the server hung up in the TLS handshake: it may have too many clients ({error})"
+                )))
+            }
             Err(error) => Err(explained(error)),
         }
     }
@@ -360,7 +368,8 @@ fn explained(error: io::Error) -> io::Error {
             "its certificate has no subjectAltName: make a new one, because the common name does not count"
         }
         Error::InvalidCertificate(CertificateError::Other(_)) => {
-            "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE"
+            "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE, and that \
+             its extended key usage allows a server"
         }
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },

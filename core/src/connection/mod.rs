@@ -350,7 +350,7 @@ impl<T> Session<T> {
         }
         alloc::format!(
             "the server hung up without an answer ({reason}). Ports with TLS do so: write rediss:// \
-             in the URL. So do proxies such as twemproxy: connect to Redis or Valkey directly"
+             or rediss+sentinel:// in the URL. So do proxies such as twemproxy: connect to Redis or Valkey directly"
         )
         .into()
     }

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use std::io::{self, Write};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::{fs, thread};
 
@@ -141,6 +142,23 @@ fn a_holder_reconnects_after_a_change_of_the_authority() {
         disconnect(&mut admin);
     }
     assert_still_held(running, &marks);
+}
+
+#[test]
+fn a_port_that_ignores_the_tls_handshake_or_hangs_up_gets_a_hint() {
+    let _turn = turn::take();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = [format!("rediss://{}", listener.local_addr().unwrap())];
+    let certificates = Certificates::new(None);
+    let ca = certificates.path("ca.pem").display().to_string();
+    let arm = || outcome(quorlock_on("arm", &url, &["--wait=1s", "--ca-file", &ca])).stdout;
+    let hung_up = thread::scope(|scope| {
+        scope.spawn(|| drop(listener.accept()));
+        arm()
+    });
+    assert!(hung_up.contains("too many clients"), "{hung_up}");
+    let silent = arm();
+    assert!(silent.contains("this port has TLS"), "{silent}");
 }
 
 #[test]
