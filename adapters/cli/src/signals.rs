@@ -101,6 +101,17 @@ pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Res
     result
 }
 
+/// Blocks the real-time signals and the others that [`Signals`] leaves alone, so that they can't end or stop this process. A
+/// real fault still ends it.
+pub(crate) fn block_uncaught() -> io::Result<()> {
+    let mut uncaught = SigSet::all();
+    let is_left_alone = |it: &Named| LEFT_ALONE.map(Signal::as_raw).contains(&(*it as i32));
+    for caught in Named::iterator().filter(|it| !is_left_alone(it)) {
+        uncaught.remove(caught);
+    }
+    Ok(uncaught.thread_block()?)
+}
+
 /// The signals that this thread does not block, without the real-time ones.
 pub(crate) fn unblocked() -> Vec<i32> {
     let blocked = SigSet::thread_get_mask().unwrap_or_else(|_| SigSet::empty());

@@ -20,7 +20,7 @@ use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::LeftRunning;
-use crate::signals::{Signals, unblock};
+use crate::signals::{Signals, block_uncaught, unblock};
 
 /// Processes that end this soon after the command are not reported.
 const SOON: Duration = Duration::from_millis(500);
@@ -69,6 +69,8 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
             return orders.get_mut().write_all(&line(&news)?);
         }
     };
+    // a signal to all processes may end `quorlock`, and the command may survive it
+    block_uncaught()?;
     // The starter may have missed the signals that have come until now, so the keeper must pass them on. It clears them before
     // the command runs. Otherwise the command could get a signal twice.
     signals.take().for_each(drop);

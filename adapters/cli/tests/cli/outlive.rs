@@ -186,6 +186,16 @@ fn a_keeper_that_dies_takes_the_command_along() {
     assert_empty(&fleet);
 }
 
+/// `quorlock` does not catch these signals, so they end it. Then only the keeper can end the command.
+#[test]
+fn the_keeper_survives_real_time_signals_and_those_for_faults() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "for signal in 40 ABRT SEGV; do kill -s $signal $PPID; done; sleep 0.3; exit 3";
+    let outcome = run_script(&fleet, &marks, &[], script).finish();
+    assert_eq!(outcome.code(), 3, "{}", outcome.stderr);
+}
+
 /// A script has started a process, and has then become `quorlock`.
 #[test]
 fn the_death_of_the_keeper_spares_the_former_children_of_quorlock() {
