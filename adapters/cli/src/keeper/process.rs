@@ -55,15 +55,13 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let alarm = DeadlinePoll::new()?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let stdin = receive_stdin(&socket)?;
-    let mut witness = terminal_job.map(Witness::start).transpose()?;
     let mut orders = BufReader::new(socket);
     let Some(ToKeeper::Start(job)) = first_order(&mut orders) else {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
-    unblock(job.unblocked.iter().copied())?;
-    let tree = match ProcessTree::start(&job, terminal_job) {
-        Ok(tree) => tree,
+    let (mut witness, tree) = match start_children(&job, terminal_job) {
+        Ok(children) => children,
         Err(error) => {
             let news = FromKeeper::NotStarted(error_number(&error));
             return orders.get_mut().write_all(&line(&news)?);
@@ -108,6 +106,20 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     keeper.follow_orders();
     keeper.tell(&FromKeeper::Ready);
     keeper.watch(&alarm)
+}
+
+/// Starts the witness and the starter.
+///
+/// The witness must not start before the lock is granted. With it, the kernel does not take the job as orphaned, so it would not
+/// end a suspended waiter whose shell is gone.
+fn start_children(
+    job: &Assignment,
+    terminal_job: Option<Pid>,
+) -> io::Result<(Option<Witness>, ProcessTree)> {
+    // signals are still blocked, so Ctrl-Z can't stop the witness before `exec`
+    let witness = terminal_job.map(Witness::start).transpose()?;
+    unblock(job.unblocked.iter().copied())?;
+    Ok((witness, ProcessTree::start(job, terminal_job)?))
 }
 
 /// Waits for the first order; `None` if `quorlock` has ended.

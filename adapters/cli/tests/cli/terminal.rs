@@ -16,7 +16,7 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use super::support::{Marks, lives, pttl, run_on, state, wait_for_death, wait_until};
+use super::support::{Marks, hold_key, lives, pttl, run_on, state, wait_for_death, wait_until};
 
 /// An interactive shell in its own terminal.
 pub(crate) struct Shell {
@@ -454,6 +454,23 @@ fn an_outage_is_not_blamed_on_a_stopped_command() {
         fleet[0].resume();
         wait_for_death(shell.marks().pid("quorlock"));
     }
+}
+
+/// The kernel hangs up a stopped job that no shell can continue.
+#[test]
+fn a_suspended_waiter_ends_with_its_shell() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    hold_key(&fleet[0]);
+    shell.prepare(&fleet[0], &[], &["true"]);
+    shell.press("sh start\n");
+    let quorlock = shell.marks().pid("quorlock");
+    // time to start all helpers
+    thread::sleep(Duration::from_millis(500));
+    shell.press("\x1a");
+    wait_until("the stop", || (state(quorlock) == 'T').then_some(()));
+    drop(shell);
+    wait_for_death(quorlock);
 }
 
 /// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
