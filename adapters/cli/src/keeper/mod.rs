@@ -123,8 +123,8 @@ impl Keeper {
     }
 
     /// Handles `SIGCHLD`: continues a keeper that was stopped. The first process of a container also gets the orphans of
-    /// others, and must wait for them.
-    pub(crate) fn tend_children(&mut self) {
+    /// others, and must wait for them. Returns whether a child is left.
+    pub(crate) fn tend_children(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some((pid, status))) if self.pid == Some(pid) => {
@@ -137,7 +137,8 @@ impl Keeper {
                 Ok(Some((_, status))) if status.stopped() => {}
                 // another process may get this id
                 Ok(Some((pid, _))) => self.inherited.retain(|it| *it != pid),
-                Ok(None) | Err(_) => return,
+                Ok(None) => return true,
+                Err(_) => return false,
             }
         }
     }
@@ -166,9 +167,11 @@ impl Keeper {
     pub(crate) async fn kill_what_it_left(&mut self, report: &Report) {
         let mut is_reported = false;
         loop {
-            self.tend_children();
+            let has_children = self.tend_children();
             let left = tree::descendants_through(|child| !self.inherited.contains(&child));
-            if left.is_empty() {
+            // without file descriptors, the search finds nothing; then the lock is kept until the children end
+            let is_blind = left.is_empty() && has_children && self.inherited.is_empty();
+            if left.is_empty() && !is_blind {
                 return;
             }
             if let Some(pid) = tree::kill_all(left, None)
@@ -177,7 +180,7 @@ impl Keeper {
                 is_reported = true;
                 report.say(&report::unkillable(pid.as_raw_pid()));
             }
-            let pause = if is_reported { 100 } else { 1 };
+            let pause = if is_reported || is_blind { 100 } else { 1 };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }

@@ -14,7 +14,8 @@ use rustix::process::{
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::tree::{
-    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped, own_group_and_session,
+    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped,
+    own_group_and_session, threads,
 };
 use super::witness::Witness;
 use crate::args::Background;
@@ -30,6 +31,9 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 
 /// The time for killing one process of many on a busy machine (measured with 3,000 processes).
 const TIME_TO_KILL: Duration = Duration::from_micros(500);
+
+/// What each further thread adds to that time (measured with 10,000 threads). The search for children reads a file for each one.
+const TIME_PER_THREAD: Duration = Duration::from_micros(100);
 
 /// How long before the deadline the keeper counts the processes.
 const COUNT_BEFORE: Duration = Duration::from_secs(1);
@@ -129,6 +133,10 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
     serde_json::from_str(&line).ok()
 }
 
+fn time_to_kill(process: Pid) -> Duration {
+    TIME_TO_KILL + TIME_PER_THREAD * threads(process).unwrap_or(1).saturating_sub(1)
+}
+
 #[derive(Debug)]
 struct Supervision {
     job: Assignment,
@@ -154,7 +162,7 @@ struct Supervision {
     witness: Option<Witness>,
 
     deadline: Deadline,
-    /// Whether the deadline takes the number of processes into account.
+    /// Whether the deadline takes the number of processes and threads into account.
     counted: bool,
     /// Set when the keeper has started to end all processes. A renewal does not stop that.
     ending: Option<Ending>,
@@ -339,8 +347,8 @@ impl Supervision {
         let count_at = terminate.min(kill.before(COUNT_BEFORE));
         if !self.counted && now >= count_at {
             self.counted = true;
-            let processes = u32::try_from(descendants().len()).unwrap_or(u32::MAX);
-            self.deadline = self.deadline.before(TIME_TO_KILL.saturating_mul(processes));
+            let time = descendants().into_iter().map(time_to_kill).sum();
+            self.deadline = self.deadline.before(time);
         }
         let Deadline { terminate, kill } = self.deadline;
         let mut next = if !self.counted {
@@ -480,5 +488,30 @@ impl Supervision {
             // if `quorlock` has died, reading the next order shows that
             let _ = self.orders.get_mut().write_all(&line);
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::sync::Barrier;
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn each_thread_adds_to_the_time_for_killing_a_process() {
+        let counted = Barrier::new(101);
+        let time = thread::scope(|scope| {
+            for _ in 0..100 {
+                scope.spawn(|| counted.wait());
+            }
+            let time = time_to_kill(rustix::process::getpid());
+            counted.wait();
+            time
+        });
+        assert!(
+            (TIME_PER_THREAD * 100..TIME_PER_THREAD * 300).contains(&time),
+            "{time:?}"
+        );
     }
 }

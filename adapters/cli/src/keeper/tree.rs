@@ -187,6 +187,11 @@ impl ProcessTree {
             self.signal_group(Signal::KILL, None);
             return None;
         }
+        // first the processes that need no search, because that may be slow, or fail for lack of file descriptors
+        if self.terminal_job.is_none() && !self.command_has_ended() {
+            let _ = kill_process_group(self.command, Signal::KILL);
+        }
+        self.signal_command(Signal::KILL);
         kill_all(descendants(), self.shared)
     }
 }
@@ -211,6 +216,9 @@ pub(super) fn error_number(error: &io::Error) -> i32 {
 }
 
 fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
+    // the last resort, if both `quorlock` and the keeper are killed
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     rustix::stdio::dup2_stdin(receive_stdin(keeper)?)?;
     let (program, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
     let error = Command::new(program).args(arguments).exec();
@@ -371,6 +379,11 @@ fn group_of_parent() -> Option<Pid> {
 /// Whether a signal has stopped a process. `None` without /proc.
 pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
     Some(stat(pid)?.starts_with('T'))
+}
+
+/// How many threads a process has: field 20 of [`stat`].
+pub(super) fn threads(of: Pid) -> Option<u32> {
+    stat(of)?.split(' ').nth(17)?.parse().ok()
 }
 
 /// The fields of /proc/PID/stat from field 3 on, which is the state (see proc(5)). Field 2 is a name, which may contain spaces,

@@ -8,7 +8,7 @@ use std::thread;
 
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::{make_pipe, turn};
-use rustix::process::{Pid, Signal, getpgid, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getpgid, kill_process, prlimit};
 
 use super::support::{
     Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_script, state,
@@ -194,6 +194,56 @@ fn the_keeper_survives_real_time_signals_and_those_for_faults() {
     let script = "for signal in 40 ABRT SEGV; do kill -s $signal $PPID; done; sleep 0.3; exit 3";
     let outcome = run_script(&fleet, &marks, &[], script).finish();
     assert_eq!(outcome.code(), 3, "{}", outcome.stderr);
+}
+
+#[test]
+fn the_command_dies_if_both_quorlock_and_the_keeper_are_killed() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
+    let running = run_script(&fleet, &marks, &[], script);
+    let pid = marks.pid("pid");
+    running.signal(Signal::STOP);
+    kill_process(parent(pid), Signal::KILL).unwrap();
+    running.signal(Signal::KILL);
+    wait_for_death(pid);
+}
+
+/// Leaves a process without free file descriptors, so that it can't search /proc. `poll` fails if the limit is any lower.
+fn take_descriptors(of: Pid) {
+    let limit = Rlimit {
+        current: Some(5),
+        maximum: Some(5),
+    };
+    prlimit(Some(of), Resource::Nofile, limit).unwrap();
+}
+
+#[test]
+fn a_keeper_without_file_descriptors_still_kills_the_command_and_its_group() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sleep 60 & echo $! > part; mv part step; wait";
+    let running = run_script(&fleet, &marks, &["--kill-after", "0"], script);
+    let step = marks.pid("step");
+    take_descriptors(parent(parent(step)));
+    running.signal(Signal::KILL);
+    wait_for_death(step);
+}
+
+#[test]
+fn the_lock_is_kept_while_quorlock_cannot_find_what_the_keeper_has_left() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sleep 60 & echo $! > part; mv part step; wait";
+    let running = run_script(&fleet, &marks, &[], script);
+    let step = marks.pid("step");
+    take_descriptors(running.pid());
+    kill_process(parent(parent(step)), Signal::KILL).unwrap();
+    thread::sleep(Duration::from_millis(500));
+    let is_locked = pttl(&fleet[0], "key") > 0;
+    kill_process(step, Signal::KILL).unwrap();
+    assert!(is_locked);
+    assert_eq!(running.finish().code(), 137);
 }
 
 /// A script has started a process, and has then become `quorlock`.
