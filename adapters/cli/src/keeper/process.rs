@@ -33,7 +33,7 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 const TIME_TO_KILL: Duration = Duration::from_micros(500);
 
 /// What each further thread adds to that time (measured with 10,000 threads). The search for children reads a file for each one.
-const TIME_PER_THREAD: Duration = Duration::from_micros(100);
+const TIME_PER_THREAD: Duration = Duration::from_micros(50);
 
 /// How long before the deadline the keeper counts the processes.
 const COUNT_BEFORE: Duration = Duration::from_secs(1);
