@@ -506,12 +506,13 @@ impl Acquisition {
         attempt: u32,
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
+        let has_kept = matches!(&self.state, State::Acquiring(round) if round.rivalry.kept > 0);
         let is_current = self.attempt == attempt;
         if let Some(history) = &mut self.history {
             if answer == Ok(AcquireReply::Granted) {
                 history.former_holder.on_granted(cx.now, node, attempt);
                 history.granted_lately.insert(node);
-            } else if answer.is_ok() && self.request.adopts.is_some() {
+            } else if answer.is_ok() && (has_kept || self.request.adopts.is_some()) {
                 history.granted_lately.insert(node);
             }
         }

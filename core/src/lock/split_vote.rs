@@ -26,7 +26,7 @@ const WAIT_FACTOR: u32 = 3;
 
 /// Clients that start within this time compete. An older key belongs to a holder, or to a crashed client. The time is long enough
 /// for a busy machine.
-const SAME_TIME: Duration = Duration::from_millis(100);
+pub(super) const SAME_TIME: Duration = Duration::from_millis(100);
 
 /// A client waits at least this long, even if the first answers were very fast.
 const SHORTEST: Duration = Duration::from_millis(1);
@@ -55,6 +55,11 @@ impl Rivalry {
     /// same length.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
         left + now.duration_since(self.began) + SAME_TIME >= lease
+    }
+
+    /// Whether the client has competed with a rival for longer than clients near the nodes would.
+    fn lasts_long(&self, now: Instant) -> bool {
+        !self.rival_nodes.is_empty() && self.began + SAME_TIME <= now
     }
 
     /// Keeps the grants of the round, and asks the other nodes again at this time.
@@ -161,12 +166,14 @@ pub(super) fn late_nodes(
     // Keep our grants where the key of the former holder was deleted. If we released them, other waiters would think that the
     // former holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
+    // Distant rivals may each skip the node on which the other wins the tie-break. Then both would keep their grants.
+    let lasts_long = round.rivalry.lasts_long(cx.now);
     if protects_holder
         || may_wait_for_replicas(cx, round)
         || is_alone && is_early && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
-    } else if may_be_alive && (is_alone || request.adopts.is_some()) {
+    } else if may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
         cx.nodes.late_at(cx.now).difference(history.granted_lately)
     } else {
         cx.nodes.late_at(cx.now)

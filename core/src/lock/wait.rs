@@ -14,6 +14,7 @@ use core::time::Duration;
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::context::Context;
 use super::round::{Round, Vote};
+use super::split_vote::SAME_TIME;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::request::Wait;
@@ -60,6 +61,10 @@ impl Acquisition {
         } else {
             cx.now + self.pause(cx, held_on, reason)
         };
+        if self.waiter_id().is_none() && self.has_met_rival() && cx.round_took > SAME_TIME {
+            // a distant rival needs about a round to take the nodes that we have released
+            at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
+        }
         let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
         if is_next && self.could_win_without(cx, held_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it

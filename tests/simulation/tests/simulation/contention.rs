@@ -251,22 +251,23 @@ fn a_hundred_clients_get_one_lock_one_after_the_other() {
     assert_eq!((outcome.violation, outcome.tally.acquired), (None, 100));
 }
 
-/// Clients in several regions wait for one lock, and hold it for a moment. Each has these round trips to three nodes, in ms.
-fn regions(seed: u64, round_trips: &[[u64; 3]], span: Duration) -> Plan {
-    let mut plan = plan(seed, round_trips.len(), 3);
+/// Clients in several regions wait for one lock, and hold it for a moment. Each has these round trips to the nodes, in ms.
+fn regions<const NODES: usize>(seed: u64, round_trips: &[[u64; NODES]], span: Duration) -> Plan {
+    let mut plan = plan(seed, round_trips.len(), NODES);
     plan.settings.max_ttl = ms(10_000);
     let link = |link: usize| {
-        let way = ms(round_trips[link / 3][link % 3]) / 2;
+        let (client, node) = (link / NODES, link % NODES);
+        let way = ms(round_trips[client][node]) / 2;
         Distance {
-            client: link / 3,
-            node: link % 3,
+            client,
+            node,
             to_node: way,
             to_client: way,
         }
     };
     plan.network = Network::Fixed {
         delay: WAY,
-        except: (0..round_trips.len() * 3).map(link).collect(),
+        except: (0..round_trips.len() * NODES).map(link).collect(),
     };
     let waits = |client| Operation {
         ttl: ms(10_000),
@@ -295,4 +296,30 @@ fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
         run(&plan).tally.acquired
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
+}
+
+/// Whether three clients at random distances from the nodes all get the lock within 7 s.
+fn distant_clients_get_the_lock<const NODES: usize>(seed: u64) -> bool {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut round_trip =
+        |()| [1, 20, 80, 150, 300, 450, 600][random.usize(..7)] * random.u64(90..110) / 100;
+    let round_trips = [(); 3].map(|()| [(); NODES].map(&mut round_trip));
+    let mut plan = regions(seed, &round_trips, ms(9_500));
+    // all clients are connected by then
+    for operation in &mut plan.operations {
+        operation.at = ms(3_000 + random.u64(..50));
+    }
+    let outcome = run(&plan);
+    assert_eq!(outcome.violation, None);
+    outcome.tally.acquired == 3
+}
+
+/// Each client sees other nodes as late, so two of them may think that they win the tie-break. And a client that loses it must
+/// not take its near nodes again before the command of the winner gets there.
+#[test]
+fn split_votes_of_distant_clients_end_soon() {
+    let is_slow = |seed: &u64| {
+        !distant_clients_get_the_lock::<3>(*seed) || !distant_clients_get_the_lock::<5>(*seed)
+    };
+    assert_eq!((0..300).filter(is_slow).collect::<Vec<_>>(), [0; 0]);
 }
