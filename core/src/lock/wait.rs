@@ -322,6 +322,7 @@ impl Acquisition {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
         let will_report = held_on.intersection(self.subscribed_on);
         self.request.adopts.is_none()
+            && !will_report.is_empty()
             && group.suffices_with(self.subscribed_on)
             && !group.suffices_with(cx.nodes.granting.difference(will_report))
     }

@@ -91,6 +91,22 @@ fn a_waiter_asks_soon_if_a_node_that_it_needs_is_back() {
     }
 }
 
+/// No owner is left, so no further message will come.
+#[test]
+fn a_waiter_asks_soon_if_the_lock_was_released_while_too_few_nodes_voted() {
+    let mut config = config(3);
+    config.timing.retry.longest = millis(100);
+    let mut world = waiting_in(world_of(&config));
+    let stalled = NodeState::Stalled;
+    world.set.handle_node(world.now, node(2), stalled.clone());
+    free(&mut world, 2);
+    world.set.handle_node(world.now, node(1), stalled);
+    free(&mut world, 1);
+    free(&mut world, 0);
+    connect(&mut world, 1);
+    assert!(asks_by(&mut world, 100));
+}
+
 #[test]
 fn a_waiter_does_not_rely_on_a_node_that_sends_no_messages() {
     for freed_at in (50..500).step_by(50) {
