@@ -321,12 +321,12 @@ impl Context {
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
     }
 
-    /// The nodes that do not get the mark of a job; usually none. A release waits a minute for a node that is down or silent. So
-    /// if many releases are open, leaves out such nodes, unless they `may_hold` our key or a quorum needs them.
+    /// The nodes that do not get the mark of a job; usually none. A release waits a minute for a node that is down or silent, and
+    /// a busy node may have just frozen. So if many releases are open, leaves out such nodes, unless they `may_hold` our key or a
+    /// quorum needs them.
     pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
-        let absent = group
-            .voters
-            .difference(self.nodes.responsive.union(may_hold));
+        let prompt = self.nodes.responsive.difference(self.busy);
+        let absent = group.voters.difference(prompt.union(may_hold));
         if self.has_many_releases() && group.suffices_without(absent) {
             absent
         } else {

@@ -5,7 +5,7 @@ use core::time::Duration;
 use quorlock_core::server::HashSlot;
 use quorlock_core::{Limits, RestartCheck, Timing};
 use quorlock_simulation::plan::{
-    Clock, Ending, Fault, FaultKind, Network, Operation, Plan, Replicas, Settings,
+    Clock, Ending, Fault, FaultKind, Finish, Network, Operation, Plan, Replicas, Settings,
 };
 use quorlock_simulation::run;
 
@@ -127,4 +127,18 @@ fn old_waiters_that_ask_again_and_again_leave_room_for_new_ones() {
         ..*it
     }));
     assert_eq!(grants(&plan), 301);
+}
+
+/// Each mark waits a minute for the node. In the first second, the node is not stalled yet, but only busy.
+#[test]
+fn marks_for_a_node_that_has_just_frozen_leave_room_for_new_locks() {
+    let mut plan = plan(MS / 2, MS * 400);
+    plan.settings.limits.locks = 100;
+    for operation in &mut plan.operations {
+        operation.finish = Finish::Done;
+    }
+    let span = Duration::from_secs(10);
+    let kind = FaultKind::NodePause { node: 0, span };
+    plan.faults.push(Fault { at: BEGIN, kind });
+    assert_eq!(grants(&plan), LOCKS.into());
 }
