@@ -15,7 +15,8 @@
 //!
 //! Promises:
 //! - Dropping the future of an acquisition cancels it, and dropping a [`Guard`] releases its lock. Neither waits for an answer, but
-//!   both can block briefly: see [`Guard`]. Neither leaves a key on a node that can be reached.
+//!   both can block briefly: see [`Guard`]. Neither leaves a key on a node that can be reached, unless the client's runtime
+//!   was dropped before.
 //! - [`Guard::lost`] is ready before the validity of the lock ends, even if the network, the servers or the client's task
 //!   stand still.
 //! - Every future ends, even if its runtime is dropped.

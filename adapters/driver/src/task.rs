@@ -17,6 +17,7 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::sync::Arc;
+use std::thread;
 use std::time::Instant as Monotonic;
 
 use quorlock_core::event::Closed;
@@ -456,8 +457,12 @@ fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address, large
 }
 
 impl Drop for Driver {
-    /// If the runtime was dropped before the client was closed, this tells all waiting tasks.
+    /// If the runtime was dropped before the client was closed, this sends the releases of dropped guards, and tells all waiting
+    /// tasks.
     fn drop(&mut self) {
+        if !thread::panicking() {
+            self.client.flush(Duration::ZERO);
+        }
         let unconfirmed = NodeSet::first(self.client.names().len());
         self.client.end(Closed { unconfirmed });
     }

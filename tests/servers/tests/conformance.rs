@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use quorlock_driver::{Builder, Client, RestartCheck, Runtime, Verdict};
 use quorlock_smol::SmolRuntime;
 use quorlock_tests::conformance::{Adapter, Background};
+use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::{conformance, turn};
@@ -138,6 +139,28 @@ fn the_builders_of_the_adapters_find_their_runtimes() {
     let error = Builder::new(|| Ok(Arc::new(TokioRuntime::current()?)));
     let error = error.nodes([server.url()]).unwrap().build().unwrap_err();
     assert!(error.to_string().contains("no async runtime"), "{error}");
+}
+
+/// The client holds other locks, so a dropped guard leaves its release to the client's task. That task does not run again.
+#[test]
+fn a_guard_that_is_dropped_just_before_its_runtime_releases_its_lock() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let _held = runtime.unwrap().block_on(async {
+        let builder = deployed(Builder::new(|| Ok(Arc::new(TokioRuntime::current()?))));
+        let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+        let mut guards = Vec::new();
+        for key in 0..10 {
+            guards.push(client.lock(key.to_string()).acquire().await.unwrap());
+        }
+        guards.split_off(2)
+    });
+    thread::sleep(Duration::from_millis(500));
+    let is_left = |key: &u8| keys(&server).contains(&key.to_string());
+    assert_eq!([0, 1, 2].each_ref().map(is_left), [false, false, true]);
 }
 
 async fn hold(client: Client) {
