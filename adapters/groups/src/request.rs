@@ -70,6 +70,9 @@ where
 /// # Ok(())
 /// # }
 /// ```
+///
+/// **Poll the future of a request until it ends, or drop it.** While it is not polled, it keeps the parts that it has, even after its
+/// deadline.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is asked for before one of the acquire methods is awaited"]
 pub struct MultiRequest {

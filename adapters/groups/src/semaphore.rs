@@ -71,6 +71,9 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// than eight permits, a caller also joins the other queues, one at a time for 4 s each. That matters if only one permit ever becomes
 /// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
 ///
+/// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that is
+/// put aside, or whose thread is blocked, may get up to nine permits, and the client renews them all.
+///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a
 /// second. So a lone caller may need 25 s to find the one that has become free among 1,000.
