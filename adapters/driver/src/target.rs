@@ -21,6 +21,7 @@ use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, Lookups, OnStep, connect};
+use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 use crate::watched::locked;
@@ -117,6 +118,9 @@ impl Target {
                 let mut watch = sentinels.find(runtime, newest, lookups).await?;
                 let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
                 let sentinel = watch.named_by.clone();
+                log::guarded(
+                    || tracing::info!(name = sentinels.name, %primary, %sentinel, "a sentinel names the primary"),
+                );
                 let explain = |reason: &str| {
                     format!("primary {primary}: {reason} (sentinel {sentinel} has named it)")
                 };

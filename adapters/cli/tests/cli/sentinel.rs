@@ -15,9 +15,11 @@ fn a_key_is_locked_and_found_on_the_primary_that_sentinels_know() {
         env!("CARGO_BIN_EXE_quorlock"),
         url[0]
     );
-    let arguments = ["--replicas", "1", "job", "--", "sh", "-c", &inner];
+    let arguments = ["-v", "--replicas", "1", "job", "--", "sh", "-c", &inner];
     let ran = outcome(quorlock_on("run", &url, &arguments));
     assert_eq!(ran.code(), 0, "{} {}", ran.stdout, ran.stderr);
+    let primary = format!("primary={}", watched.primary.address());
+    assert!(ran.stderr.contains(&primary), "{}", ran.stderr);
     assert!(ran.stdout.contains("1 of 1 nodes vote"), "{}", ran.stdout);
     assert!(ran.stdout.contains("`job`: held by"), "{}", ran.stdout);
 
