@@ -179,15 +179,15 @@ impl Observer {
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the holders of
-    /// other locks. Each node may take up to `limit`.
+    /// other locks. Each node may take up to `limit`. Returns false if it has asked, and no node has answered.
     pub(crate) async fn find_holders(
         &mut self,
         locks: impl IntoIterator<Item = &LockStatus>,
         limit: Duration,
-    ) {
+    ) -> bool {
         let ids: HashSet<_> = locks.into_iter().filter_map(client_id).collect();
         if ids.iter().all(|id| self.names.contains_key(id)) {
-            return;
+            return true;
         }
         // `watch` would collect names without end, and the nodes list all connected clients again
         self.names.retain(|id, _| ids.contains(id));
@@ -198,6 +198,7 @@ impl Observer {
         let enough = nodes.len().saturating_sub(self.client.votes_needed()) + 1;
         let answers = answers.filter_map(|answer| ready(answer.ok()));
         let answers: Vec<_> = answers.take(enough).collect().await;
+        let has_answers = !answers.is_empty();
         for known in answers {
             let known = known.into_iter().map(|(id, name)| (id, Some(name)));
             self.names.extend(known);
@@ -206,6 +207,7 @@ impl Observer {
                 self.names.entry(id.clone()).or_default();
             }
         }
+        has_answers
     }
 
     /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results by the names of the

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use humantime::format_rfc3339_seconds;
 use quorlock_tokio::{CommandError, Fencing, Holder, LockStatus};
@@ -20,6 +20,9 @@ use crate::report::{self, Fields, printable, unix_millis, written};
 
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// If no node has told the name of a holder, `watch` does not ask for names for this long. It misses changes while it waits for one.
+const WITHOUT_NAMES: Duration = Duration::from_secs(10);
 
 /// The assumed width of a terminal that does not report one.
 const COLUMNS: u16 = 80;
@@ -50,10 +53,16 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());
+    let mut failed_at: Option<Instant> = None;
     loop {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
-        observer.find_holders([&status], Duration::MAX).await;
+        let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
+        if failed_at.is_none_or(|at| at.elapsed() > WITHOUT_NAMES)
+            && !observer.find_holders([&status], Duration::MAX).await
+        {
+            failed_at = Some(Instant::now());
+        }
         let lock = observer.holding(&status);
         let mut text = String::new();
         // two clients may have the same name and address
@@ -66,7 +75,7 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
                 // keeps the previous state as a line of its own, without the remaining time
                 text = format!("{CLEAR}{line}\n");
             }
-            let now = format_rfc3339_seconds(SystemTime::now());
+            let now = format_rfc3339_seconds(now);
             line = printable(&format!("{now} {state}"));
             if let Some(error) = why_unknown(&status) {
                 // a line of its own, because a terminal may be too narrow for both
@@ -80,7 +89,7 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
-            let fields = Fields::of("at_ms", unix_millis(Duration::ZERO))
+            let fields = Fields::of("at_ms", at_ms)
                 .and(lock.line(&args.key).fields)
                 .with("error", why_unknown(&status));
             text = format!("{fields}\n");

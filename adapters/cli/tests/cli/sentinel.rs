@@ -1,9 +1,13 @@
 //! Nodes whose address comes from sentinels.
 
+use core::time::Duration;
+use std::thread;
+
 use quorlock_tests::servers::{Options, Sentinels, Server};
 use quorlock_tests::turn;
+use rustix::process::Signal;
 
-use crate::support::{outcome, quorlock_on};
+use crate::support::{Running, outcome, quorlock_on};
 
 #[test]
 fn a_key_is_locked_and_found_on_the_primary_that_sentinels_know() {
@@ -71,4 +75,21 @@ fn one_sentinel_of_three_is_enough_for_the_list() {
     watched.sentinels[1].pause();
     let listed = outcome(quorlock_on("list", &[watched.url()], &[]));
     assert_eq!(listed.code(), 0, "{}", listed.stderr);
+}
+
+/// Each search for the name of a holder needs a new connection, and waits for the sentinels in vain.
+#[test]
+fn watch_keeps_up_while_all_sentinels_are_frozen() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    let watch = Running::start(quorlock_on("watch", &[watched.url()], &["job"]));
+    thread::sleep(Duration::from_secs(1));
+    watched.sentinels.iter().for_each(Server::pause);
+    for _ in 0..10 {
+        let run = quorlock_on("run", &[watched.primary.url()], &["job", "sleep", "0.5"]);
+        assert_eq!(outcome(run).code(), 0);
+    }
+    watch.signal(Signal::TERM);
+    let shown = watch.finish().stdout;
+    assert!(shown.matches("held by").count() >= 6, "{shown}");
 }
