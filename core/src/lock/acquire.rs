@@ -26,8 +26,8 @@
 //! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
 //! The script does two more things, which are not needed here:
-//! * It refuses to run after its deadline. The client sends `SET` only where it can end its old connection with `CLIENT KILL`, so
-//!   no old `SET` can run later.
+//! * It can have a deadline, after which it refuses to run. That is needed only where the client can't end its old connection with
+//!   `CLIENT KILL`. There, the client never sends `SET`.
 //! * It reads the server's clock, by which leases end. Here, the client reads the clock before it sends the commands.
 
 use alloc::boxed::Box;
@@ -447,7 +447,8 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // otherwise the `ZADD` behind this `SET` could look like the grant of a deleted key
+            // Another owner has the key, but the `ZADD` after this `SET` may still succeed. The lock must not take that for a
+            // grant, and conclude that the holder's key was deleted.
             self.expect_no_release(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
@@ -594,7 +595,7 @@ impl Acquisition {
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
-            // the node has not executed the acquire, so it needs no release; it might refuse each one
+            // The node has not executed the acquire, so it needs no release. It might answer every release with the same error.
             Err(CommandError::Refused(error)) if error.precedes_execution() => {
                 (Vote::Declined, Problem::Server(error))
             }
@@ -923,7 +924,8 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // a node that has stalled since we asked it is still connected, so the client compares its clock with new ones
+        // Count the nodes that have stalled since we asked them. They are still connected, so the client can compare the clock of
+        // a new node with theirs.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.granting.union(stalled.collect());

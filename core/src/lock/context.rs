@@ -25,7 +25,7 @@ use crate::wire::command::Command;
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
-/// The longest head start for other clients, in rounds.
+/// The longest head start for other clients, as a multiple of [`Context::round_time`].
 const HEAD_START: u32 = 2 * MAX_RIVALS;
 
 /// See [`Context::turn`].
@@ -79,7 +79,7 @@ pub(crate) struct Validity {
 impl Context {
     pub(crate) fn new(config: Arc<Config>, now: Instant) -> Result<Self, ConfigError> {
         let needed = config.votes_needed()?;
-        // the client reads the clock of a server at least at each ping, and a deadline is at most one round ahead
+        // the client reads the clock of a server at least at each ping, and a deadline is at most `round_timeout` ahead
         let (ping_after, round) = (config.timing.ping_after, config.timing.round_timeout);
         Ok(Self {
             now,
@@ -112,8 +112,9 @@ impl Context {
         self.owner(self.owners)
     }
 
-    /// The servers' time for a token that plain commands may carry: `us`, or a little more, so that it is above the last one. If
-    /// two keys of a burst share a counter and a token, their `ZADD` fails, and all its locks need a second round.
+    /// The servers' time for a token that plain commands may carry: `us`, or a little more, so that it is above the last one.
+    /// Locks that start together share one `ZADD`. If two of them have the same counter and token, it raises too few counters,
+    /// and all these locks must ask again.
     pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {
         let is_taken = (us..us.saturating_add(LONGEST_SPREAD_US)).contains(&self.last_us);
         self.last_us = if is_taken { self.last_us + 1 } else { us };
@@ -149,15 +150,15 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Removes a node that has no slots and no open commands. Its releases go to the nodes that now have the slots.
+    /// Removes a node that has no slots and no unanswered commands. Its releases go to the nodes that now have the slots.
     pub(crate) fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(node);
         self.retarget_releases();
     }
 
-    /// Tells the caller if a node starts or stops refusing locks. The caller may not notice that otherwise: other nodes may grant
-    /// the locks, or the requests may go on waiting.
-    pub(crate) fn watch_refusals(&mut self, node: NodeId, error: Option<&ServerError>) {
+    /// Tells the caller if a node starts or stops answering acquires with an error. The caller may not notice that otherwise:
+    /// other nodes may grant the locks, or the requests may go on waiting.
+    pub(crate) fn watch_errors(&mut self, node: NodeId, error: Option<&ServerError>) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
         let counts = |error: &ServerError| match error.kind() {
             ErrorKind::NoScript => false,
@@ -199,8 +200,8 @@ impl Context {
         self.max_unsent() + self.uncounted_on(node)
     }
 
-    /// The number of open renewals on a node, up to [`max_unsent`](Self::max_unsent). They do not count against the limit for
-    /// acquires, because a client with many locks keeps that many open for seconds.
+    /// The number of unanswered renewals on a node, up to [`max_unsent`](Self::max_unsent). They do not count against the limit
+    /// for acquires, because a client with many locks keeps that many open for seconds.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
         self.renewals.open_on(node).min(self.max_unsent())
     }

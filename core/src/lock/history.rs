@@ -35,8 +35,8 @@ pub(crate) struct History {
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
-    /// late. A refusal counts too for an adoption, and after a round has kept its grants. There, the next refusal may show that
-    /// the lock must give up.
+    /// late. For an adoption, and after a round has kept its grants, the set also has the nodes that refused without an error.
+    /// The lock waits for them too, because their next refusal may show that it must give up.
     pub(super) granted_lately: NodeSet,
 }
 

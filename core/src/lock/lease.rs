@@ -525,7 +525,7 @@ impl Lease {
         attempt: u32,
         answer: &Result<ExtendReply, CommandError>,
     ) {
-        // an answer after the end of validity changes nothing
+        // an answer that comes this late can't save the lease
         if self.validity.lost_at <= cx.now {
             return self.lose(cx, LeaseLostCause::Expired);
         }
@@ -699,13 +699,13 @@ impl Lease {
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repair is no vote. The node votes again in the next
     /// renewal.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
-        // this includes stalled nodes: a slow one is stalled whenever its answer arrives
+        // Repair stalled nodes too. A very slow node is stalled each time its answer arrives, so it would never get a repair.
         let nodes = nodes.intersection(cx.nodes.connected);
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
-        // A node gets one repair at a time. Otherwise a refusal of the first one would keep the release from the node, although the
-        // second one may set our key.
+        // A node gets one repair at a time. Otherwise, if it refused the first one, the client would send it no release, although
+        // the second one may set our key.
         self.ask_to_repair(cx, nodes.difference(self.upkeep.reloaded), false);
     }
 
@@ -764,14 +764,14 @@ impl Lease {
         self.end_without_quorum(cx);
     }
 
-    /// A node votes again while the lock is held.
+    /// The state of a node has changed while the lock is held. If the node answers again, the lease may renew there.
     pub(crate) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
-        let votes = cx.nodes.responsive.contains(node);
+        let is_responsive = cx.nodes.responsive.contains(node);
         // a node that imports the key does not have its slot yet
         let imports = |it: &mut Renewal| it.redirects.asking && it.group.voters.contains(node);
         let is_voter = cx.topology.concerns(self.keys.first(), node)
             || self.open_renewal().is_some_and(imports);
-        if !votes || !is_voter {
+        if !is_responsive || !is_voter {
             return;
         }
         // the key may have expired on a node that has missed the last renewal

@@ -23,11 +23,11 @@ use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
-/// How long after the end of the lease a release still waits for a node that can't be reached. The node has our key only if it
-/// executes the acquire that late, and then only for one lease.
+/// How long after the end of the lease a release still waits for a node that can't be reached. By then our key has expired there,
+/// unless the node executes the acquire very late. Even that key expires after one lease.
 const GIVE_UP_AFTER: Duration = Duration::from_mins(1);
 
-/// How long the caller of `finish` waits for the nodes at most.
+/// How long the caller of `finish` waits for the nodes at most, unless `release_timeout` is longer.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause before a release is sent again to a node that answered with an error. It grows only if no caller waits.
@@ -388,8 +388,8 @@ impl PendingRelease {
         Some(verdict)
     }
 
-    /// If no caller waits and fewer than a quorum of nodes still need the release, repeats it only on nodes that have granted the
-    /// lock. Notes the nodes that it gives up as unconfirmed, and also those that were left out of a mark.
+    /// If no caller waits and fewer than a quorum of nodes still need the release, stops repeating it on nodes that have not
+    /// granted the lock. Notes these nodes as unconfirmed, and also the nodes that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {

@@ -201,8 +201,9 @@ fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) 
     request.wait == Wait::Try && has_only_old_keys(history, round, request.ttl)
 }
 
-/// Whether other owners block nodes of a round, and all their keys are old. A young key may belong to another try that waits for a
-/// slow node. If tries waited behind each other, a series of them could block a free lock without end.
+/// Whether other owners block nodes of a round, and none of their keys is *young*: set or renewed within twice [`SLOW_NODE`]. A
+/// young key may belong to another try that waits for a slow node. If tries waited behind each other, a series of them could
+/// block a free lock without end.
 fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
     let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
     let is_old = |node| match history.refusals.of(node).map(|it| &it.problem) {

@@ -218,8 +218,8 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            // Subtract one round, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
-            // after its release would always win.
+            // Subtract one `round_time`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again
+            // right after its release would always win.
             let round = cx.round_time();
             let longest = (round * self.rounds_to_wait(cx, held_on)).min(MUTE_AFTER);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
@@ -252,7 +252,8 @@ impl Acquisition {
         }
     }
 
-    /// The longest pause after a message, in rounds. Other owners still seem to have the key on the nodes `held_on`.
+    /// The longest pause after a message, as a multiple of [`Context::round_time`]. Other owners still seem to have the key on
+    /// the nodes `held_on`.
     ///
     /// The winner of a tie-break keeps its grants, and needs the nodes that the other rivals release. If many waiters asked for
     /// these nodes at once, they would split the votes again, and each release would wake them again.
@@ -449,8 +450,8 @@ fn soon(cx: &mut Context) -> Instant {
 
 /// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message.
 ///
-/// A holder that renews always has about two thirds of its `lease` left. If at least three fifths are `left`, the waiter asks
-/// within three quarters of that time, to see whether the holder has renewed (see [`deleted_key`](super::deleted_key)).
+/// A holder that renews always has about two thirds of its `lease` left, or more. If at least three fifths are `left`, the waiter
+/// asks within three quarters of that time, to see whether the holder has renewed (see [`deleted_key`](super::deleted_key)).
 fn look_around(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
         LOOK_AROUND.min(left * 3 / 4)

@@ -1,8 +1,10 @@
 //! The locks of one client that want the same key. The lock at the front asks the nodes for the key, or holds it. The others wait
 //! behind it, in the order of their requests. Under overload, the newest one may go first.
 //!
-//! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its
-//! queue when a second lock wants it, when a lock subscribes to its releases, or when another key has the same checksum.
+//! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its queue
+//! when a second lock wants it, when a lock subscribes to its releases, or when the client asks for it right after its own
+//! release. The [`table`](super::table) finds locks without a queue by a checksum of the key, so a key also gets a queue if its
+//! checksum is in use.
 //!
 //! A lock of several keys does not wait in the queues of its keys. Otherwise, two such locks could each be at the front of one
 //! queue and wait for the other. Locks with exactly the same keys have a queue of their own, whose front needs

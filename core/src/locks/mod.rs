@@ -68,7 +68,8 @@ const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 ///
 /// **Order matters.** Each node must execute the commands in the order in which you polled them, because a release is sent after
 /// its acquire without waiting for the answer. If a connection ends, first return
-/// [`CommandError::ConnectionLost`](crate::CommandError) for each open command, and only then report the node as ready again.
+/// [`CommandError::ConnectionLost`](crate::CommandError) for each unanswered command, and only then report the node as ready
+/// again.
 ///
 /// After each call, call [`poll`](Self::poll) until it returns [`NextStep::Sleep`].
 ///
@@ -220,8 +221,8 @@ impl Locks {
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
-    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s. A mark that is sent late
-    /// lasts up to 2 s, even beyond the end of `span`.
+    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s, or for `release_timeout`
+    /// if that is longer. A mark that is sent late lasts up to 2 s, even beyond the end of `span`.
     ///
     /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their keys lose the mark as well.
     ///
@@ -578,14 +579,14 @@ impl Locks {
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
                 if let Some(error) = error.server() {
-                    self.cx.watch_refusals(node, Some(error));
+                    self.cx.watch_errors(node, Some(error));
                 }
             }
             RoundAnswer::RaiseCounter(Ok(_))
             | RoundAnswer::Script(Ok(_))
             | RoundAnswer::Set(Ok(_)) => {
                 if self.cx.nodes.refusing.contains(node) {
-                    self.cx.watch_refusals(node, None);
+                    self.cx.watch_errors(node, None);
                 }
             }
         }

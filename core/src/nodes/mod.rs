@@ -49,7 +49,7 @@ pub enum NodeState {
     Stalled,
 }
 
-/// Whether a connected node still has all locks that it has granted.
+/// Whether a connected node may vote for new locks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Trust {
     /// The client has asked whether the node is armed.
