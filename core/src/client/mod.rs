@@ -100,7 +100,8 @@ pub enum Output {
     ///
     /// The probe shows whether only the connection is dead, for example because a firewall has forgotten it, or whether the
     /// server is slow. If you ignore this output, the client replaces the connection later, after
-    /// [`Timing::stall_limit`](crate::Timing::stall_limit).
+    /// [`Timing::stall_limit`](crate::Timing::stall_limit), or in a handshake after
+    /// [`Timing::connect_timeout`](crate::Timing::connect_timeout).
     Probe(Conn),
     /// There is nothing else to do. Wait for the sockets and for requests until this time, then call
     /// [`handle_timeout`](CoreClient::handle_timeout). The time may be now. `None` means that there is no timeout.

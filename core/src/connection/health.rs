@@ -64,6 +64,9 @@ pub(crate) struct Link {
     last_accepted: Option<Instant>,
     /// The deadline of the present attempt to connect, with its handshake.
     pub(crate) connect_ends: Instant,
+    /// Whether a silent handshake is probed: the node has worked before, and no probe has ended a handshake since. A server may
+    /// answer the probe at once and the handshake slowly, for example if it checks the password elsewhere.
+    probes_handshake: bool,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
@@ -156,6 +159,7 @@ impl Link {
             credentials_change: false,
             last_accepted: None,
             connect_ends: Instant::NEVER,
+            probes_handshake: false,
             timeout_reason: None,
             failures: 0,
             ready_since: Instant::NEVER,
@@ -211,6 +215,9 @@ impl Link {
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) && lasted {
             self.failures = 0;
         }
+        if self.phase == LinkPhase::Handshake && self.probed.is_some() {
+            self.probes_handshake = false;
+        }
         self.phase = LinkPhase::Waiting;
         self.probed = None;
         self.failures = self.failures.saturating_add(1);
@@ -227,6 +234,7 @@ impl Link {
     pub(crate) fn succeed(&mut self, now: Instant) {
         if self.phase == LinkPhase::Handshake {
             self.ready_since = now;
+            self.probes_handshake = true;
         }
         self.phase = LinkPhase::Ready;
     }
@@ -259,9 +267,10 @@ impl Link {
     /// When to check a handshake that is open at `now`. A proxy may accept a connection and never serve it. If the node has worked
     /// before, leases may depend on it, so the client probes it before the deadline.
     pub(crate) fn check_handshake_at(&self, now: Instant, timing: &Timing) -> Instant {
-        match self.last_accepted {
-            Some(_) => self.connect_ends.min(now + timing.stall_after),
-            None => self.connect_ends,
+        if self.probes_handshake {
+            self.connect_ends.min(now + timing.stall_after)
+        } else {
+            self.connect_ends
         }
     }
 

@@ -452,6 +452,14 @@ fn a_silent_handshake_with_a_known_node_is_probed() {
             wire.asked() == Some(Output::Disconnect(wire.conn))
         });
         assert_eq!(ended, Some(ends));
+        // the server may be slow only in handshakes, so a probe ends at most one in a row
+        wire.to(at(7_000));
+        wire.connect();
+        wire.to(at(8_000));
+        assert_eq!(
+            wire.asked(),
+            (!is_probed).then_some(Output::Probe(wire.conn))
+        );
     }
 }
 
