@@ -21,7 +21,7 @@ use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::LeftRunning;
-use crate::signals::{Signals, block_uncaught, unblock};
+use crate::signals::{Signals, block_uncaught, blocked_during, unblock};
 
 /// Processes that end this soon after the command are not reported.
 const SOON: Duration = Duration::from_millis(500);
@@ -64,21 +64,19 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
-    let (mut witness, tree) = match start_children(&job, terminal_job) {
+    unblock(job.unblocked.iter().copied())?;
+    let (tree, witness) = match start_children(&job, terminal_job) {
         Ok(children) => children,
         Err(error) => {
             let news = FromKeeper::NotStarted(error_number(&error));
             return orders.get_mut().write_all(&line(&news)?);
         }
     };
-    // a signal to all processes may end `quorlock`, and the command may survive it
+    // A signal to all processes may end `quorlock`, but not the command. So the keeper must survive it too.
     block_uncaught()?;
     // The starter may have missed the signals that have come until now, so the keeper must pass them on. It clears them before
     // the command runs. Otherwise the command could get a signal twice.
     signals.take().for_each(drop);
-    if witness.as_mut().is_some_and(|it| it.forget().is_err()) {
-        witness.take().iter().for_each(Witness::dismiss);
-    }
     // A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
     let _ = setpriority_process(None, -10);
     orders.get_ref().set_nonblocking(true)?;
@@ -112,18 +110,18 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     keeper.watch(&alarm)
 }
 
-/// Starts the witness and the starter.
+/// Starts the starter, and then the witness. So the witness knows no signal that the starter has missed.
 ///
 /// The witness must not start before the lock is granted. With it, the kernel does not take the job as orphaned, so it would not
 /// end a suspended waiter whose shell is gone.
 fn start_children(
     job: &Assignment,
     terminal_job: Option<Pid>,
-) -> io::Result<(Option<Witness>, ProcessTree)> {
-    // signals are still blocked, so Ctrl-Z can't stop the witness before `exec`
-    let witness = terminal_job.map(Witness::start).transpose()?;
-    unblock(job.unblocked.iter().copied())?;
-    Ok((witness, ProcessTree::start(job, terminal_job)?))
+) -> io::Result<(ProcessTree, Option<Witness>)> {
+    let tree = ProcessTree::start(job, terminal_job)?;
+    // otherwise Ctrl-Z could stop the witness before `exec`
+    let witness = blocked_during(|| terminal_job.map(Witness::start).transpose())?;
+    Ok((tree, witness))
 }
 
 /// Waits for the first order; `None` if `quorlock` has ended.

@@ -20,9 +20,6 @@ use crate::signals::{Signals, unblock};
 /// The first argument of a witness.
 pub(super) const ARGUMENT: &str = "__witness";
 
-/// Sent instead of the number of a signal.
-const FORGET: u8 = 0;
-
 /// How long a witness may take to answer on a busy machine.
 const PATIENCE: Duration = Duration::from_millis(200);
 
@@ -75,11 +72,6 @@ impl Witness {
         let _ = u8::try_from(signal.as_raw()).map(|number| (&self.questions).write(&[number]));
     }
 
-    /// Forgets all signals so far. Fails if the witness was killed.
-    pub(super) fn forget(&mut self) -> io::Result<()> {
-        self.ask_and_wait(FORGET).map(drop)
-    }
-
     /// Like [`ask`](Self::ask), but waits for the answer. False if the witness does not answer in time, or has other questions.
     pub(super) fn has_got(&mut self, signal: Signal) -> bool {
         let number = u8::try_from(signal.as_raw());
@@ -127,16 +119,13 @@ pub(super) fn run() -> io::Result<()> {
     let mut signals = Signals::start()?;
     #[cfg(target_os = "linux")]
     rustix::thread::set_name(c"lock-witness")?;
-    // the witness has the mask of a keeper that has just started
+    // the keeper has started the witness with blocked signals
     unblock(1..32)?;
     let mut got = BTreeSet::new();
     let mut answers = io::stdout();
     for question in io::stdin().lock().bytes() {
         let question = question?;
         got.extend(signals.take().map(Signal::as_raw));
-        if question == FORGET {
-            got.clear();
-        }
         let signal = i32::from(question);
         answers.write_all(&[u8::from(got.remove(&signal))])?;
         answers.flush()?;
