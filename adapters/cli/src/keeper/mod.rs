@@ -169,10 +169,22 @@ impl Keeper {
         loop {
             let has_children = self.tend_children();
             let left = tree::descendants_through(|child| !self.inherited.contains(&child));
-            // without file descriptors, the search finds nothing; then the lock is kept until the children end
-            let is_blind = left.is_empty() && has_children && self.inherited.is_empty();
+            let is_blind = has_children && tree::ADOPTS && !tree::finds_all();
             if left.is_empty() && !is_blind {
                 return;
+            }
+            if is_blind && rustix::process::getpid().is_init() {
+                // the end of the first process of a container would kill all others anyway
+                let _ = nix::sys::signal::kill(
+                    nix::unistd::Pid::from_raw(-1),
+                    nix::sys::signal::SIGKILL,
+                );
+            } else if is_blind && !is_reported {
+                is_reported = true;
+                tracing::warn!(
+                    "lock-keeper has died, and quorlock can't read /proc to find the processes of the command: the lock is \
+                     kept until they end, or until you kill them"
+                );
             }
             if let Some(pid) = tree::kill_all(left, None)
                 && !is_reported
@@ -180,7 +192,7 @@ impl Keeper {
                 is_reported = true;
                 report.say(&report::unkillable(pid.as_raw_pid()));
             }
-            let pause = if is_reported || is_blind { 100 } else { 1 };
+            let pause = if is_reported { 100 } else { 1 };
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }

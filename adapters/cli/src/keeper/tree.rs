@@ -187,7 +187,7 @@ impl ProcessTree {
             self.signal_group(Signal::KILL, None);
             return None;
         }
-        // first the processes that need no search, because that may be slow, or fail for lack of file descriptors
+        // first the processes that need no search, because that is slow if they have many threads
         if self.terminal_job.is_none() && !self.command_has_ended() {
             let _ = kill_process_group(self.command, Signal::KILL);
         }
@@ -323,7 +323,9 @@ fn children(of: Pid) -> Vec<Pid> {
         .into_iter()
         .flatten()
         .flatten();
-    let lists = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
+    // collected first, so that one file descriptor is enough
+    let paths: Vec<_> = threads.map(|it| it.path().join("children")).collect();
+    let lists = paths.iter().filter_map(|it| fs::read_to_string(it).ok());
     // each number ends with a space
     let lists: String = lists.collect();
     let numbers = lists.split_whitespace().filter_map(|pid| pid.parse().ok());
@@ -344,10 +346,10 @@ fn descendants_by_parent(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     walk(is_wanted, children)
 }
 
-/// Whether the keeper can find all processes of the command. It can't if /proc has gone since the start. Then it signals only the
-/// command and its group, as on other systems than Linux.
-fn finds_all() -> bool {
-    ADOPTS && check_proc().is_ok()
+/// Whether this process can find all its descendants. It can't if /proc has gone since the start, or without a free file
+/// descriptor. Then the keeper signals only the command and its group, as on other systems than Linux.
+pub(super) fn finds_all() -> bool {
+    ADOPTS && check_proc().is_ok() && stat(getpid()).is_some()
 }
 
 /// Fails if /proc is missing, or belongs to another PID namespace. Then its process ids name other processes.

@@ -219,13 +219,16 @@ fn take_descriptors(of: Pid) {
 }
 
 #[test]
-fn a_keeper_without_file_descriptors_still_kills_the_command_and_its_group() {
+fn a_keeper_without_file_descriptors_still_kills_the_group_of_the_command() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let script = "sleep 60 & echo $! > part; mv part step; wait";
+    let script = "sleep 60 & echo $! > part; mv part step; echo $PPID > part; mv part keeper";
     let running = run_script(&fleet, &marks, &["--kill-after", "0"], script);
-    let step = marks.pid("step");
-    take_descriptors(parent(parent(step)));
+    let (step, keeper) = (marks.pid("step"), marks.pid("keeper"));
+    wait_until("the end of the command", || {
+        (parent(step) == keeper).then_some(())
+    });
+    take_descriptors(keeper);
     running.signal(Signal::KILL);
     wait_for_death(step);
 }
@@ -243,7 +246,13 @@ fn the_lock_is_kept_while_quorlock_cannot_find_what_the_keeper_has_left() {
     let is_locked = pttl(&fleet[0], "key") > 0;
     kill_process(step, Signal::KILL).unwrap();
     assert!(is_locked);
-    assert_eq!(running.finish().code(), 137);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 137);
+    assert!(
+        outcome.stderr.contains("the lock is kept"),
+        "{}",
+        outcome.stderr
+    );
 }
 
 /// A script has started a process, and has then become `quorlock`.
@@ -345,6 +354,18 @@ fn a_command_that_hides_proc_is_still_ended() {
     let outcome = running.finish();
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("outlived").exists());
+}
+
+#[test]
+fn as_the_first_process_it_needs_no_proc_to_kill_what_the_keeper_has_left() {
+    let _turn = turn::take();
+    let script = "mount -t tmpfs none /proc; (sleep 5; echo outlived) & kill -9 $PPID; wait";
+    let plain = run_on(&[], &["--embedded", "1", "key", "--", "sh", "-c", script]);
+    let Some(command) = in_namespace(&["--mount-proc"], &plain) else {
+        return;
+    };
+    let outcome = Running::start(command).finish();
+    assert_eq!((outcome.code(), outcome.stdout.as_str()), (137, ""));
 }
 
 /// `quorlock` as the first process of a container becomes the parent of all orphans.
