@@ -371,7 +371,7 @@ pub(crate) struct NodeArgs {
         ("rendezvous", Placement::Rendezvous), ("slot", Placement::HashSlot), ("modulo", Placement::Modulo)]))]
     pub(crate) shard_by: Placement,
 
-    /// A file with the password for all nodes, whose URLs must have none. quorlock reads it again for each connection.
+    /// A file with the password for all nodes, whose URLs must not have USER:PASSWORD@. quorlock reads it again for each connection.
     #[arg(long, env = "QUORLOCK_PASSWORD_FILE", hide_env_values = true)]
     pub(crate) password_file: Option<PathBuf>,
 

@@ -77,10 +77,9 @@ impl NodeGroup {
         let nodes = NodeUrl::parse_all(urls).map_err(Failed::usage)?;
         let has_password = |it: &NodeUrl| it.clone().into_config().credentials.is_some();
         if args.password_file.is_some() && nodes.iter().any(has_password) {
-            // an outer `quorlock run` may have passed on the variable, and its password is for other servers
             return Err(Failed::usage(
-                "both a URL and the password file have a password: remove it from the URL and give its user as --user, \
-                 or leave out --password-file and unset QUORLOCK_PASSWORD_FILE",
+                "both a URL and the password file have a password. If the file is for other servers, leave out --password-file \
+                 and --user, and unset their QUORLOCK_ variables. Otherwise remove USER:PASSWORD@ from the URL, and give --user",
             ));
         }
         let is_unix = |it: &&NodeUrl| matches!(it.target(), Target::Fixed(Address::Unix(_)));

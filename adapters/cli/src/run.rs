@@ -300,8 +300,8 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
     Failed::new(exit, error)
 }
 
-/// The changes to the environment of the command. A variable without a value is removed, because it may contain passwords,
-/// or come from an outer `quorlock run`. `until` is the end of the first lease.
+/// The changes to the environment of the command. A variable without a value is removed, because it may contain or name
+/// passwords, or come from an outer `quorlock run`. `until` is the end of the first lease.
 fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, Option<OsString>)> {
     let all: Vec<(&Bytes, Option<FencingToken>)> = guard.tokens().collect();
     let [key, owner, token, keys, tokens] = if let ([part], [(key, token)]) = (guard.parts(), &*all)
@@ -323,9 +323,11 @@ fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, Option<OsString>)> 
         ("QUORLOCK_KEYS", keys),
         ("QUORLOCK_NODES", None),
         ("QUORLOCK_OWNER", owner),
+        ("QUORLOCK_PASSWORD_FILE", None),
         ("QUORLOCK_SHARDS", None),
         ("QUORLOCK_TOKEN", token),
         ("QUORLOCK_TOKENS", tokens),
+        ("QUORLOCK_USER", None),
         (
             "QUORLOCK_VALID_UNTIL_MS",
             Some(until.to_string().into_bytes()),

@@ -178,6 +178,17 @@ fn a_password_comes_from_a_file() {
         "{}",
         done.stderr
     );
+    // an inner `quorlock run` might send the password to other servers
+    let mut outer = run_on(&url, &["key", "env"]);
+    outer
+        .env("QUORLOCK_PASSWORD_FILE", &file)
+        .env("QUORLOCK_USER", "default");
+    let inner = outcome(outer).stdout;
+    assert!(inner.contains("QUORLOCK_KEY=key"), "{inner}");
+    assert!(
+        !inner.contains(&file) && !inner.contains("QUORLOCK_USER"),
+        "{inner}"
+    );
     let missing = outcome(run_on(&url, &["--password-file", "/none", "key", "echo"]));
     assert_eq!(missing.code(), 64, "{}", missing.stderr);
     assert!(missing.stderr.contains("/none"), "{}", missing.stderr);
