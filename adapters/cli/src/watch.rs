@@ -21,7 +21,8 @@ use crate::report::{self, Fields, printable, unix_millis, written};
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// If no node has told the name of a holder, `watch` does not ask for names for this long. It misses changes while it waits for one.
+/// If no node has told the name of a holder, `watch` does not ask for names for this long. It misses changes while it waits for a
+/// name.
 const WITHOUT_NAMES: Duration = Duration::from_secs(10);
 
 /// The assumed width of a terminal that does not report one.

@@ -55,8 +55,9 @@ impl TokioRuntime {
     /// The runtime of the calling task, without a thread of its own. If tasks of that runtime block or compute for long, the
     /// client may fail to renew its leases. I/O and time must be enabled (`enable_all`).
     ///
-    /// [Close](Client::close) the client before you drop that runtime. Otherwise the locks of its tasks stay until their leases end.
-    /// And tokio may panic in a task of another runtime that uses the client. quorlock catches that panic, unless panics abort.
+    /// [Close](Client::close) the client before you drop that runtime. Otherwise the locks of its tasks stay until their leases
+    /// end, and tokio may panic in a task of another runtime that uses the client. quorlock catches that panic, unless panics
+    /// abort.
     ///
     /// # Errors
     /// The caller is not in a tokio runtime.
