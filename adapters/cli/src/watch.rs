@@ -21,9 +21,9 @@ use crate::report::{self, Fields, printable, unix_millis, written};
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// If no node has told the name of a holder, `watch` does not ask for names for this long. It misses changes while it waits for a
-/// name.
-const WITHOUT_NAMES: Duration = Duration::from_secs(10);
+/// If no node has told the name of a holder, `watch` asks again only after this many times as long as it has waited. It misses
+/// changes while it waits for a name.
+const NAME_BACKOFF: u32 = 8;
 
 /// The assumed width of a terminal that does not report one.
 const COLUMNS: u16 = 80;
@@ -54,15 +54,14 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());
-    let mut failed_at: Option<Instant> = None;
+    let mut ask_at = Instant::now();
     loop {
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
         let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
-        if failed_at.is_none_or(|at| at.elapsed() > WITHOUT_NAMES)
-            && !observer.find_holders([&status], Duration::MAX).await
-        {
-            failed_at = Some(Instant::now());
+        let asked = Instant::now();
+        if ask_at <= asked && !observer.find_holders([&status], Duration::MAX).await {
+            ask_at = asked + asked.elapsed() * NAME_BACKOFF;
         }
         let lock = observer.holding(&status);
         let mut text = String::new();
