@@ -218,9 +218,15 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            // Subtract one `round_time`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again
-            // right after its release would always win.
-            let round = cx.round_time();
+            // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
+            // after its release would always win.
+            let round = if self.request.keys.are_several() && self.has_met_rival() {
+                // To keep several keys, a rival releases them and takes them again. That wakes us, but the rival needs a whole
+                // round.
+                cx.round_took
+            } else {
+                cx.round_time()
+            };
             let longest = (round * self.rounds_to_wait(cx, held_on)).min(MUTE_AFTER);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
@@ -252,7 +258,7 @@ impl Acquisition {
         }
     }
 
-    /// The longest pause after a message, as a multiple of [`Context::round_time`]. Other owners still seem to have the key on
+    /// The longest pause after a message, as a multiple of the time of a round. Other owners still seem to have the key on
     /// the nodes `held_on`.
     ///
     /// The winner of a tie-break keeps its grants, and needs the nodes that the other rivals release. If many waiters asked for

@@ -298,6 +298,27 @@ fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
     assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
 }
 
+/// A client that keeps its grants of several keys releases and takes them in each round. That wakes its rival each time.
+#[test]
+fn distant_clients_get_two_keys_while_a_node_is_down() {
+    let grants = |seed| {
+        let mut plan = regions(seed, &[[1, 150, 80], [1, 10, 300]], ms(5_000));
+        plan.settings.keys = 2;
+        for operation in &mut plan.operations {
+            (operation.at, operation.with) = (ms(1_500), Some(1));
+        }
+        let kind = FaultKind::Restart {
+            node: 0,
+            down: ms(60_000),
+            memory: Memory::Kept,
+        };
+        plan.faults.push(Fault { at: ms(0), kind });
+        run(&plan).tally.acquired
+    };
+    let slow: Vec<u64> = (0..30).filter(|seed| grants(*seed) < 2).collect();
+    assert_eq!(slow, [0; 0]);
+}
+
 /// Whether three clients at random distances from the nodes all get the lock within 7 s.
 fn distant_clients_get_the_lock<const NODES: usize>(seed: u64) -> bool {
     let mut random = fastrand::Rng::with_seed(seed);
