@@ -817,9 +817,12 @@ impl Acquisition {
             // The round has won, but the former holder must first notice that its key was deleted. The new round gets a new
             // deadline, so the lock starts with a whole lease.
             (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
-        } else {
-            // rounds that keep their grants have the deadline of the first one
+        } else if self.request.wait == Wait::Try {
+            // a single try takes no longer than one round
             (round.ends, round.rivalry.next())
+        } else {
+            // with a short lease, the rest of the first round's time may be less than a round trip
+            (cx.round_end(self.request.ttl), round.rivalry.next())
         };
         round.expire();
         let token = round.token.map(FencingToken::get);

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use quorlock_core::{Fairness, Replication, RestartCheck, Timing};
+use quorlock_core::{Fairness, Quorum, Replication, RestartCheck, Timing};
 use quorlock_simulation::plan::{
     Clock, Distance, Ending, Fault, FaultKind, Finish, Memory, Network, Operation, Plan, Replicas,
     Settings, Weather,
@@ -278,6 +278,21 @@ fn regions<const NODES: usize>(seed: u64, round_trips: &[[u64; NODES]], span: Du
     plan.operations = (0..round_trips.len()).map(waits).collect();
     plan.ending = Ending::Stop { at: BEGIN + span };
     plan
+}
+
+/// A round may take half of the lease. That is enough for one round trip here, but not for two.
+#[test]
+fn the_winner_of_a_tie_break_has_time_to_ask_again_with_a_short_lease() {
+    let round_trips = [[320, 1, 150], [150, 80, 20], [75, 300, 80], [80, 75, 295]];
+    let grants = |seed| {
+        let mut plan = regions(seed, &round_trips, ms(9_500));
+        plan.settings.quorum = Quorum::All;
+        for operation in &mut plan.operations {
+            (operation.at, operation.ttl) = (ms(3_000), ms(1_100));
+        }
+        run(&plan).tally.acquired
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(grants), [4; 5]);
 }
 
 /// The losers of the tie-break must leave their near node to the winner, whose command takes long to get there.
