@@ -798,9 +798,7 @@ impl Acquisition {
 
     /// If the round keeps its grants, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
-        let without = round.held_on().union(cx.nodes.late_at(cx.now));
-        let is_freed = !round.freed.is_empty() && round.group.suffices_without(without);
-        if round.rivalry.keeps_grants() && is_freed {
+        if round.rivalry.keeps_grants() && round.is_freed(cx.nodes.late_at(cx.now)) {
             self.ask_again(cx, round)
         } else {
             Next::Stay

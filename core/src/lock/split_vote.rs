@@ -93,6 +93,11 @@ impl Round {
         self.rivalry.rival_nodes.iter().next()
     }
 
+    /// Whether other owners have released so many nodes that a quorum is free, even without the `absent` nodes.
+    pub(super) fn is_freed(&self, absent: NodeSet) -> bool {
+        !self.freed.is_empty() && self.group.suffices_without(self.held_on().union(absent))
+    }
+
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
         if self.rivalry.patience_ends == Instant::NEVER {
@@ -167,7 +172,8 @@ pub(super) fn late_nodes(
     // former holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
     // Distant rivals may each skip the node on which the other wins the tie-break. Then both would keep their grants.
-    let lasts_long = round.rivalry.lasts_long(cx.now);
+    let lasts_long = round.rivalry.lasts_long(cx.now)
+        && !round.is_freed(cx.nodes.late_at(cx.now).union(round.failed));
     if protects_holder
         || may_wait_for_replicas(cx, round)
         || is_alone && is_early && needs_slow_nodes(request, history, round)

@@ -61,7 +61,8 @@ impl Acquisition {
         } else {
             cx.now + self.pause(cx, held_on, reason)
         };
-        if self.waiter_id().is_none() && self.has_met_rival() && cx.round_took > SAME_TIME {
+        let rival_goes_on = self.has_met_rival() && !held_on.is_empty();
+        if self.waiter_id().is_none() && rival_goes_on && cx.round_took > SAME_TIME {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
         }

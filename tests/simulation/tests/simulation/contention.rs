@@ -359,3 +359,20 @@ fn split_votes_of_distant_clients_end_soon() {
     };
     assert_eq!((0..300).filter(is_slow).collect::<Vec<_>>(), [0; 0]);
 }
+
+/// The second client keeps its grant on the first node, while the first client has the lock. Then the last node freezes.
+#[test]
+fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
+    let grants = |seed| {
+        let mut plan = regions(seed, &[[80, 1, 1], [1, 40, 80], [1, 1, 1]], ms(1_300));
+        // the third client has the lock first, so that the others subscribe
+        (plan.operations[2].at, plan.operations[2].hold) = (ms(100), ms(800));
+        let (node, span) = (2, ms(60_000));
+        plan.faults.push(Fault {
+            at: ms(1_150),
+            kind: FaultKind::NodePause { node, span },
+        });
+        run(&plan).tally.acquired
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(grants), [3; 5]);
+}
