@@ -34,8 +34,8 @@
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
 //!   limit of your connection.
-//! - All clients of this crate share one thread, which runs until the program ends. `fork` does not copy it. So if the parent has
-//!   built a client, all clients of a forked child wait without end, even new ones.
+//! - Each client has its own thread. One more thread runs until the program ends, for connections that redis-rs makes again. `fork`
+//!   does not copy it. So if the parent has built a client, a forked child can't build one.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline has an `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
 //!   also has `CLIENT ID`, which your user must be allowed to run. If the server reports no run id, its uptime must grow with
@@ -47,12 +47,14 @@
 //!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
 
 use core::fmt;
+use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::process;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
@@ -94,19 +96,34 @@ pub fn builder<C: Connection>(
         names.push(plain.at(Target::Fixed(Address::Unix(name.clone()))));
         connections.insert(name, connection);
     }
-    let builder = Builder::new(move || Ok(Arc::new(SharedConnections(runtime()?, connections))));
+    let builder = Builder::new(move || {
+        Ok(Arc::new(SharedConnections {
+            for_redis_rs: runtime_for_redis_rs()?,
+            own: TokioRuntime::on_own_thread()?,
+            connections,
+        }))
+    });
     Ok(names.into_iter().fold(builder, Builder::node))
 }
 
-/// The runtime of all clients, whose thread never ends. If a command of a lock finds that a `ConnectionManager` has lost its
-/// connection, redis-rs connects again in this runtime. The program still needs that connection after it has dropped the client.
-fn runtime() -> io::Result<TokioRuntime> {
-    static RUNTIME: OnceLock<TokioRuntime> = OnceLock::new();
-    if let Some(runtime) = RUNTIME.get() {
-        return Ok(runtime.clone());
+/// If a command of a lock finds that a `ConnectionManager` has lost its connection, redis-rs connects again in this runtime.
+///
+/// Its thread never ends, because the program still needs that connection after it has dropped the client. It is not the thread of
+/// a client, because it then parses all replies for the program, which would delay the timers of the locks.
+fn runtime_for_redis_rs() -> io::Result<Handle> {
+    static RUNTIME: OnceLock<(u32, TokioRuntime)> = OnceLock::new();
+    let (started_in, runtime) = if let Some(started) = RUNTIME.get() {
+        started
+    } else {
+        let runtime = TokioRuntime::on_own_thread()?;
+        RUNTIME.get_or_init(|| (process::id(), runtime))
+    };
+    if *started_in != process::id() {
+        return Err(io::Error::other(
+            "the parent of this forked process has built a client: fork before that",
+        ));
     }
-    let runtime = TokioRuntime::on_own_thread()?;
-    Ok(RUNTIME.get_or_init(|| runtime).clone())
+    Ok(runtime.handle().clone())
 }
 
 /// The URL without options, and without TLS. It only serves as a name, so it must not need the feature `tls`.
@@ -133,11 +150,15 @@ fn plain_url(url: &str) -> String {
 }
 
 /// A runtime that opens no sockets. It looks a connection up by its name, as if that were the path of a Unix socket.
-struct SharedConnections<C>(TokioRuntime, BTreeMap<PathBuf, C>);
+struct SharedConnections<C> {
+    own: TokioRuntime,
+    for_redis_rs: Handle,
+    connections: BTreeMap<PathBuf, C>,
+}
 
 impl<C> fmt::Debug for SharedConnections<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.own.fmt(f)
     }
 }
 
@@ -152,24 +173,33 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     }
 
     async fn connect_unix(&self, name: &Path) -> io::Result<Box<dyn Stream>> {
-        let mut connection = self.1.get(name).ok_or(io::ErrorKind::NotFound)?.clone();
+        let mut connection = self
+            .connections
+            .get(name)
+            .ok_or(io::ErrorKind::NotFound)?
+            .clone();
         // If the handshake were the first to fail, the client would suspect TLS or a proxy. An error reply is no failure here.
         let ping = redis::cmd("PING");
-        let answer = connection.req_packed_command(&ping).await;
-        answer.map_err(io::Error::other)?;
+        let mut asked = connection.req_packed_command(&ping);
+        let answer = poll_fn(move |cx| {
+            let _context = self.for_redis_rs.enter();
+            asked.poll_unpin(cx)
+        });
+        answer.await.map_err(io::Error::other)?;
+        let _context = self.for_redis_rs.enter();
         Ok(stream(connection))
     }
 
     fn spawn(&self, task: Task) {
-        self.0.spawn(task);
+        self.own.spawn(task);
     }
 
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
-        self.0.timer(at)
+        self.own.timer(at)
     }
 
     fn wants_timer_thread(&self) -> bool {
-        self.0.wants_timer_thread()
+        self.own.wants_timer_thread()
     }
 }
 

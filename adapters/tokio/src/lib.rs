@@ -72,6 +72,12 @@ impl TokioRuntime {
         let thread = None;
         Self { handle, thread }
     }
+
+    /// The handle of the tokio runtime.
+    #[must_use]
+    pub const fn handle(&self) -> &Handle {
+        &self.handle
+    }
 }
 
 #[async_trait::async_trait]

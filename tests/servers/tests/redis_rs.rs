@@ -320,7 +320,7 @@ fn a_server_that_is_down_is_not_taken_for_one_with_tls() {
     });
 }
 
-/// A command of the lock is the first to notice that the server is gone, so redis-rs connects again in the client's runtime.
+/// A command of the lock is the first to notice that the server is gone, so redis-rs connects again in a runtime of quorlock.
 async fn drop_the_client_while_the_server_is_down() {
     let server = Server::start(&Options::new());
     let client = redis::Client::open(server.url()).unwrap();
@@ -345,6 +345,60 @@ async fn drop_the_client_while_the_server_is_down() {
 fn the_connection_of_the_program_outlives_the_client() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(drop_the_client_while_the_server_is_down());
+}
+
+/// A connection that blocks the runtime in which it is used, as big replies for the program do after redis-rs has connected again.
+#[derive(Clone)]
+struct Hogging(ConnectionManager, Arc<AtomicBool>);
+
+impl ConnectionLike for Hogging {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        self.0.req_packed_command(command)
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        pipeline: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        if self.1.swap(false, Ordering::Relaxed) {
+            tokio::spawn(async { thread::sleep(Duration::from_secs(3)) });
+        }
+        self.0.req_packed_commands(pipeline, offset, count)
+    }
+
+    fn get_db(&self) -> i64 {
+        self.0.get_db()
+    }
+}
+
+#[test]
+fn work_of_redis_rs_does_not_delay_the_report_of_a_loss() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let hogs = Arc::new(AtomicBool::new(false));
+        let connection = Hogging(
+            client.get_connection_manager().await.unwrap(),
+            Arc::clone(&hogs),
+        );
+        let client = quorlock_redis::builder([(server.url(), connection)])
+            .unwrap()
+            .build()
+            .unwrap();
+        let guard = client
+            .lock("k")
+            .ttl(Duration::from_secs(1))
+            .acquire()
+            .await
+            .unwrap();
+        server.pause();
+        hogs.store(true, Ordering::Relaxed);
+        guard.lost().await;
+        assert!(!hogs.load(Ordering::Relaxed));
+        assert!(guard.valid_until().elapsed() < Duration::from_secs(1));
+    });
 }
 
 /// A connection whose first request is delayed, as if the queue of redis-rs were full.
