@@ -3,7 +3,9 @@
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let config = redis::aio::ConnectionManagerConfig::new().set_max_delay(std::time::Duration::from_millis(250));
+//! let config = redis::aio::ConnectionManagerConfig::new()
+//!     .set_max_delay(std::time::Duration::from_millis(250))
+//!     .set_number_of_retries(usize::MAX);
 //! let connection = redis::Client::open("redis://10.0.0.1")?.get_connection_manager_with_config(config).await?;
 //! let client = quorlock_redis::builder([("10.0.0.1", connection)])?.build()?;
 //! let guard = client.lock("invoice-7").acquire().await?;
@@ -18,6 +20,8 @@
 //! has the same client with its own connections. If the locks use your connections:
 //! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
+//! - **Set `set_number_of_retries` too.** If the server refuses the last attempt, for example while its password changes, redis-rs
+//!   keeps that error and never connects again. With this setting, your own commands wait during an outage: give them a timeout.
 //! - **A release may hide a loss.** redis-rs does not say that a connection has ended, so the client learns it only from its next
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
