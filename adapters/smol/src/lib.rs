@@ -8,7 +8,8 @@ use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::io;
 use std::panic::catch_unwind;
-use std::sync::{Arc, Weak};
+use std::process;
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::Instant;
 
@@ -38,8 +39,15 @@ impl SmolRuntime {
     /// An executor on a new thread. The thread ends when its last client is dropped.
     ///
     /// # Errors
-    /// The system has no thread or file descriptor left.
+    /// The system has no thread or file descriptor left. Or this process is a fork of one that has called this function.
     pub fn on_own_thread() -> io::Result<Self> {
+        // smol has one reactor for the process, and `fork` does not copy its thread
+        static STARTED_IN: OnceLock<u32> = OnceLock::new();
+        if *STARTED_IN.get_or_init(process::id) != process::id() {
+            return Err(io::Error::other(
+                "the parent of this forked process has started smol: fork before that",
+            ));
+        }
         // The first timer starts the reactor of smol, which panics if it can't. Here, that can still become an error.
         let first_timer = || {
             let timer = pin!(Sleep::after(Duration::from_secs(1)));
