@@ -169,7 +169,9 @@ impl Keeper {
         loop {
             let has_children = self.tend_children();
             let left = tree::descendants_through(|child| !self.inherited.contains(&child));
-            let is_blind = has_children && tree::ADOPTS && !tree::finds_all();
+            // a search that works finds every child; the inherited ones are left out here
+            let has_missed = left.is_empty() && has_children && tree::ADOPTS;
+            let is_blind = has_missed && (self.inherited.is_empty() || !tree::finds_all());
             if left.is_empty() && !is_blind {
                 return;
             }
@@ -181,9 +183,9 @@ impl Keeper {
                 );
             } else if is_blind && !is_reported {
                 is_reported = true;
-                tracing::warn!(
+                tracing::error!(
                     "lock-keeper has died, and quorlock can't read /proc to find the processes of the command: the lock is \
-                     kept until they end, or until you kill them"
+                     kept until all child processes of quorlock have ended"
                 );
             }
             if let Some(pid) = tree::kill_all(left, None)

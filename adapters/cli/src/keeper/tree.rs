@@ -336,8 +336,10 @@ fn children(of: Pid) -> Vec<Pid> {
 fn descendants_by_parent(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    // collected first, so that one file descriptor is enough
+    let pids: Vec<Pid> = pids.filter_map(Pid::from_raw).collect();
     let mut by_parent: HashMap<Pid, Vec<Pid>> = HashMap::new();
-    for pid in pids.filter_map(Pid::from_raw) {
+    for pid in pids {
         if let Some([Some(parent), ..]) = numbers(pid) {
             by_parent.entry(parent).or_default().push(pid);
         }

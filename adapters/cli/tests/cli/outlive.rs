@@ -222,7 +222,7 @@ fn take_descriptors(of: Pid) {
 fn a_keeper_without_file_descriptors_still_kills_the_group_of_the_command() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let script = "sleep 60 & echo $! > part; mv part step; echo $PPID > part; mv part keeper";
+    let script = "sleep 90 & echo $! > part; mv part step; echo $PPID > part; mv part keeper";
     let running = run_script(&fleet, &marks, &["--kill-after", "0"], script);
     let (step, keeper) = (marks.pid("step"), marks.pid("keeper"));
     wait_until("the end of the command", || {
