@@ -253,6 +253,7 @@ impl Supervision {
         if !self.tree.command_has_ended() {
             return true;
         }
+        self.tree.look_at_group();
         let left = self.left_running();
         if left.is_empty() {
             // the witness is the last child; its end wakes the keeper again

@@ -14,7 +14,7 @@ use std::process::Command;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, RawPid, Signal, WaitStatus, getpgid, getpgrp, getpid, getppid, getsid, kill_process,
-    kill_process_group,
+    kill_process_group, test_kill_process_group,
 };
 
 use super::link::{Assignment, helper, receive_stdin, send_stdin};
@@ -38,6 +38,8 @@ pub(super) struct ProcessTree {
     pub(super) terminal_job: Option<Pid>,
     /// The process group of `quorlock`. The keeper must remember it, because it gets another parent if `quorlock` dies.
     shared: Option<Pid>,
+    /// The command has ended, and its group was seen empty. Then its id may belong to another group.
+    group_is_gone: bool,
     starter: UnixStream,
 }
 
@@ -73,6 +75,7 @@ impl ProcessTree {
             state: CommandState::Running,
             terminal_job,
             shared: terminal_job.or_else(group_of_parent),
+            group_is_gone: false,
             starter,
         })
     }
@@ -94,6 +97,11 @@ impl ProcessTree {
     /// After the command has ended, its process id may belong to another process.
     pub(super) const fn command_has_ended(&self) -> bool {
         matches!(self.state, CommandState::Ended(_))
+    }
+
+    /// Call this whenever processes have ended, from the end of the command on.
+    pub(super) fn look_at_group(&mut self) {
+        self.group_is_gone |= test_kill_process_group(self.command) == Err(Errno::SRCH);
     }
 
     pub(super) fn is_command(&self, pid: Pid) -> bool {
@@ -155,7 +163,7 @@ impl ProcessTree {
     /// pipeline.
     fn signal_group(&self, signal: Signal, witness: Option<Pid>) {
         match self.terminal_job {
-            None if !(finds_all() && self.command_has_ended()) => {
+            None if !(self.group_is_gone || finds_all() && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
             None => signal_with_groups(&descendants(), self.shared, signal),
