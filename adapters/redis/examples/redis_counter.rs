@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // with longer pauses, redis-rs may connect again only after the lease has ended
         let config = ConnectionManagerConfig::new()
             .set_max_delay(Duration::from_millis(250))
-            .set_number_of_retries(usize::MAX);
+            .set_number_of_retries(100);
         // a node that is down at the start can join later
         let connection =
             Client::open(format!("redis://{node}"))?.get_connection_manager_lazy(config)?;

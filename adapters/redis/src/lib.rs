@@ -5,7 +5,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let config = redis::aio::ConnectionManagerConfig::new()
 //!     .set_max_delay(std::time::Duration::from_millis(250))
-//!     .set_number_of_retries(usize::MAX);
+//!     .set_number_of_retries(100);
 //! let connection = redis::Client::open("redis://10.0.0.1")?.get_connection_manager_with_config(config).await?;
 //! let client = quorlock_redis::builder([("10.0.0.1", connection)])?.build()?;
 //! let guard = client.lock("invoice-7").acquire().await?;
@@ -20,8 +20,9 @@
 //! has the same client with its own connections. If the locks use your connections:
 //! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
-//! - **Set `set_number_of_retries` too.** If the server refuses the last attempt, for example while its password changes, redis-rs
-//!   keeps that error and never connects again. With this setting, your own commands wait during an outage: give them a timeout.
+//! - **Set `set_number_of_retries` too**, because short pauses use the retries up sooner. If the server refuses the last attempt,
+//!   for example while its password changes, redis-rs keeps that error and never connects again. The retries above last about half
+//!   a minute. Your own commands wait meanwhile, and a wrong password at the start is reported only then.
 //! - **A release may hide a loss.** redis-rs does not say that a connection has ended, so the client learns it only from its next
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
@@ -38,7 +39,7 @@
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
 //!   limit of your connection.
-//! - Each client has its own thread. One more thread runs until the program ends, for connections that redis-rs makes again. `fork`
+//! - Each client has its own thread. One more thread runs until the program ends, for the reconnects of redis-rs. `fork`
 //!   does not copy it. So if the parent has built a client, a forked child can't build one.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.
 //! - Each pipeline has an `INFO server`, which shows whether the server has restarted. If grants wait for replicas, it
