@@ -356,7 +356,7 @@ mod tests {
                 Quorum::Votes(1),
                 "1 is not a quorum of 2 nodes",
             ),
-            (&["redis://a"], Quorum::All, "no async runtime: none here"),
+            (&["redis://a"], Quorum::All, "its async runtime: none here"),
         ];
         for (urls, quorum, expected) in table {
             let error = build(urls, quorum);

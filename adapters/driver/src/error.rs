@@ -19,7 +19,7 @@ pub enum BuildError {
     #[error("the operating system gives no random numbers: {0}")]
     Random(io::Error),
     /// There is no runtime for the client's task.
-    #[error("there is no async runtime: {0}")]
+    #[error("the client can't use its async runtime: {0}")]
     Runtime(io::Error),
     /// A URL can't be used to find a cluster.
     #[error("{name}: {fault}")]

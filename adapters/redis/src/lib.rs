@@ -125,7 +125,7 @@ fn runtime_for_redis_rs() -> io::Result<Handle> {
     };
     if *started_in != process::id() {
         return Err(io::Error::other(
-            "the parent of this forked process has built a client: fork before that",
+            "this process was forked after its parent had built a client: fork earlier",
         ));
     }
     Ok(runtime.handle().clone())

@@ -45,7 +45,7 @@ impl SmolRuntime {
         static STARTED_IN: OnceLock<u32> = OnceLock::new();
         if *STARTED_IN.get_or_init(process::id) != process::id() {
             return Err(io::Error::other(
-                "the parent of this forked process has started smol: fork before that",
+                "this process was forked after its parent had built a client: fork earlier",
             ));
         }
         // The first timer starts the reactor of smol, which panics if it can't. Here, that can still become an error.

@@ -222,8 +222,8 @@ impl Acquisition {
             // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
             // after its release would always win.
             let round = if self.request.keys.are_several() && self.has_met_rival() {
-                // To keep several keys, a rival releases them and takes them again. That wakes us, but the rival needs a whole
-                // round.
+                // A rival with several keys can't keep its grants: it releases them and asks again. That wakes us, but the rival
+                // needs a whole round.
                 cx.round_took
             } else {
                 cx.round_time()

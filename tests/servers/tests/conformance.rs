@@ -138,7 +138,7 @@ fn the_builders_of_the_adapters_find_their_runtimes() {
     smol::block_on(hold(tokio().unwrap()));
     let error = Builder::new(|| Ok(Arc::new(TokioRuntime::current()?)));
     let error = error.nodes([server.url()]).unwrap().build().unwrap_err();
-    assert!(error.to_string().contains("no async runtime"), "{error}");
+    assert!(error.to_string().contains("its async runtime"), "{error}");
 }
 
 /// The client holds other locks, so a dropped guard leaves its release to the client's task. That task does not run again.
