@@ -21,8 +21,8 @@ use crate::report::{self, Fields, printable, unix_millis, written};
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// If no node has told the name of a holder, `watch` asks again only after this many times as long as it has waited. It misses
-/// changes while it waits for a name.
+/// `watch` misses changes while it waits for the name of a holder. So after it has waited in vain for a second, it asks for no
+/// names for this many seconds. A quick failure means a short pause.
 const NAME_BACKOFF: u32 = 8;
 
 /// The assumed width of a terminal that does not report one.
@@ -61,7 +61,7 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
         let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
         let asked = Instant::now();
         if ask_at <= asked && !observer.find_holders([&status], Duration::MAX).await {
-            ask_at = asked + asked.elapsed() * NAME_BACKOFF;
+            ask_at = Instant::now() + asked.elapsed().min(Duration::from_secs(1)) * NAME_BACKOFF;
         }
         let lock = observer.holding(&status);
         let mut text = String::new();
