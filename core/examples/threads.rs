@@ -1,4 +1,5 @@
-//! The core in threads of one's own, with nothing but `std`: one thread owns the client, one reads from each connection.
+//! The core in threads of one's own, with nothing but `std`: one thread owns the client, and each connection has one that
+//! reads and one that writes.
 //!
 //! `cargo run -p quorlock-core --example threads -- FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]`
 #![allow(
@@ -25,9 +26,29 @@ use quorlock_core::{Conn, CoreClient, Event, Output};
 /// What other threads tell the loop.
 enum News {
     Closed(Conn, io::Error),
-    Connected(Conn, TcpStream),
+    Connected(Conn, Writer),
     Order(Order),
     Received(Conn, Vec<u8>),
+}
+
+/// Takes bytes for a connection. Dropping it closes the connection.
+struct Writer(Sender<Vec<u8>>, TcpStream);
+
+impl Writer {
+    /// Starts a thread that writes. If the loop did that, one full socket would stop all locks.
+    fn new(stream: &TcpStream) -> io::Result<Self> {
+        let ((bytes, queue), mut to) = (channel::<Vec<u8>>(), stream.try_clone()?);
+        // a failed write is followed by a failed read
+        thread::spawn(move || queue.iter().try_for_each(|bytes| to.write_all(&bytes)));
+        Ok(Self(bytes, stream.try_clone()?))
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // both threads end
+        let _ = self.1.shutdown(Shutdown::Both);
+    }
 }
 
 /// Connects, then reads to the end.
@@ -35,7 +56,7 @@ fn read(conn: Conn, address: &str, news: &Sender<News>) -> Result<Infallible, io
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     // an error means that the loop has ended
-    let _ = news.send(News::Connected(conn, stream.try_clone()?));
+    let _ = news.send(News::Connected(conn, Writer::new(&stream)?));
     let mut bytes = [0; 4096];
     loop {
         match stream.read(&mut bytes)? {
@@ -74,7 +95,7 @@ fn drive(
     told: &Sender<Event>,
 ) -> Result<Infallible, Failure> {
     // `None` while its thread connects
-    let mut streams: HashMap<Conn, Option<TcpStream>> = HashMap::new();
+    let mut streams: HashMap<Conn, Option<Writer>> = HashMap::new();
     loop {
         let until = loop {
             match client.poll() {
@@ -90,19 +111,15 @@ fn drive(
                         let _ = news.send(News::Closed(conn, error));
                     });
                 }
-                Output::Disconnect(conn) => {
-                    // the thread that reads from it ends as well
-                    let stream = streams.remove(&conn).flatten();
-                    stream.map(|stream| stream.shutdown(Shutdown::Both));
-                }
+                Output::Disconnect(conn) => drop(streams.remove(&conn)),
                 Output::Event(event) => told.send(event)?,
                 // dead connections are replaced without it as well, only later
                 Output::Probe(_) => {}
                 Output::Write(conn) => {
                     let stream = streams.get_mut(&conn).and_then(Option::as_mut);
-                    let stream = stream.ok_or("no such stream")?;
-                    // a failed write is followed by a failed read
-                    let _ = client.write(conn, |bytes| stream.write(bytes));
+                    let Writer(queue, _) = stream.ok_or("no such stream")?;
+                    // the client limits its open commands, and so this queue
+                    let _ = client.write(conn, |it| queue.send(it.to_vec()).map(|()| it.len()));
                 }
                 Output::Sleep(until) => break until,
             }
@@ -126,7 +143,7 @@ fn drive(
                         client.handle_connected(now, conn);
                     }
                     // the client no longer waits for this connection
-                    None => drop(stream.shutdown(Shutdown::Both)),
+                    None => drop(stream),
                 },
                 News::Order(order) => order.carry_out(&mut client, now)?,
                 News::Received(conn, bytes) => client.handle_input(now, conn, &bytes),
