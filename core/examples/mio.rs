@@ -65,11 +65,16 @@ fn drive(
             match client.poll() {
                 Output::Connect(conn) => {
                     let address = nodes.get(conn.node().index()).ok_or("no such node")?;
-                    // without a socket, the client tries again after its timeout
-                    if let Ok(mut socket) = TcpStream::connect(address.parse()?) {
-                        let token = Token(conn.to_bits() as usize);
-                        poll.registry().register(&mut socket, token, BOTH)?;
-                        sockets.insert(conn, socket);
+                    match TcpStream::connect(address.parse()?) {
+                        Ok(mut socket) => {
+                            let token = Token(conn.to_bits() as usize);
+                            poll.registry().register(&mut socket, token, BOTH)?;
+                            sockets.insert(conn, socket);
+                        }
+                        // for example, there is no route at the moment
+                        Err(error) => {
+                            client.handle_disconnected(clock.now(), conn, &error.to_string());
+                        }
                     }
                 }
                 Output::Disconnect(conn) => drop(sockets.remove(&conn)),
