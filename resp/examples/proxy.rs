@@ -39,7 +39,11 @@ fn serve(client: TcpStream, server: &str) -> io::Result<()> {
     server.set_nodelay(true)?;
     let (to_client, to_server) = (client.try_clone()?, server.try_clone()?);
     thread::spawn(move || ended("client", &to_server, commands(&client, &to_server)));
-    thread::spawn(move || ended("server", &to_client, replies(&server, &to_client)));
+    thread::spawn(move || {
+        ended("server", &to_client, replies(&server, &to_client));
+        // ends the other thread too: otherwise the server would pile up replies that are never read
+        let _gone = to_client.shutdown(Shutdown::Read);
+    });
     Ok(())
 }
 
