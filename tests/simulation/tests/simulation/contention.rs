@@ -251,6 +251,13 @@ fn a_hundred_clients_get_one_lock_one_after_the_other() {
     assert_eq!((outcome.violation, outcome.tally.acquired), (None, 100));
 }
 
+/// The node is down during the whole run.
+fn down(node: usize) -> Fault {
+    let (down, memory) = (ms(60_000), Memory::Kept);
+    let kind = FaultKind::Restart { node, down, memory };
+    Fault { at: ms(0), kind }
+}
+
 /// Clients in several regions wait for one lock, and hold it for a moment. Each has these round trips to the nodes, in ms.
 fn regions<const NODES: usize>(seed: u64, round_trips: &[[u64; NODES]], span: Duration) -> Plan {
     let mut plan = plan(seed, round_trips.len(), NODES);
@@ -302,12 +309,7 @@ fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
     round_trips[..2].fill([1, 300, 1]);
     let grants = |seed| {
         let mut plan = regions(seed, &round_trips, ms(20_000));
-        let kind = FaultKind::Restart {
-            node: 2,
-            down: ms(60_000),
-            memory: Memory::Kept,
-        };
-        plan.faults.push(Fault { at: ms(0), kind });
+        plan.faults.push(down(2));
         run(&plan).tally.acquired
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
@@ -322,12 +324,7 @@ fn distant_clients_get_two_keys_while_a_node_is_down() {
         for operation in &mut plan.operations {
             (operation.at, operation.with) = (ms(1_500), Some(1));
         }
-        let kind = FaultKind::Restart {
-            node: 0,
-            down: ms(60_000),
-            memory: Memory::Kept,
-        };
-        plan.faults.push(Fault { at: ms(0), kind });
+        plan.faults.push(down(0));
         run(&plan).tally.acquired
     };
     let slow: Vec<u64> = (0..30).filter(|seed| grants(*seed) < 2).collect();
