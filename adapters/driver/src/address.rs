@@ -97,7 +97,7 @@ pub(crate) async fn connect(
     let failure = lookups
         .counter(address)
         .cloned()
-        .map(|it| Failure(Some(it)));
+        .map(|it| PendingFailure(Some(it)));
     let stream = match tls {
         #[cfg(feature = "tls")]
         Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
@@ -112,9 +112,9 @@ pub(crate) async fn connect(
 }
 
 /// Counts a failure when it is dropped, unless it is `None` by then.
-struct Failure(Option<Arc<AtomicUsize>>);
+struct PendingFailure(Option<Arc<AtomicUsize>>);
 
-impl Drop for Failure {
+impl Drop for PendingFailure {
     fn drop(&mut self) {
         if let Some(failures) = &self.0 {
             failures.fetch_add(1, Ordering::Relaxed);
@@ -126,7 +126,7 @@ impl Drop for Failure {
 /// answer, because a proxy may complete it for a server that is gone.
 struct CountedStream {
     stream: Box<dyn Stream>,
-    failure: Failure,
+    failure: PendingFailure,
 }
 
 impl Stream for CountedStream {
