@@ -60,7 +60,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
@@ -116,19 +116,24 @@ pub fn builder<C: Connection>(
 /// Its thread never ends, because the program still needs that connection after it has dropped the client. It is not the thread of
 /// a client, because it then parses all replies for the program, which would delay the timers of the locks.
 fn runtime_for_redis_rs() -> io::Result<Handle> {
-    static RUNTIME: OnceLock<(u32, TokioRuntime)> = OnceLock::new();
-    let (started_in, runtime) = if let Some(started) = RUNTIME.get() {
+    static RUNTIME: OnceLock<(u32, Handle, TokioRuntime)> = OnceLock::new();
+    let (started_in, handle, _) = if let Some(started) = RUNTIME.get() {
         started
     } else {
         let runtime = TokioRuntime::on_own_thread()?;
-        RUNTIME.get_or_init(|| (process::id(), runtime))
+        let (sender, handle) = mpsc::channel();
+        runtime.spawn(Box::pin(
+            async move { drop(sender.send(Handle::current())) },
+        ));
+        let handle = handle.recv().map_err(io::Error::other)?;
+        RUNTIME.get_or_init(|| (process::id(), handle, runtime))
     };
     if *started_in != process::id() {
         return Err(io::Error::other(
             "this process was forked after its parent had built a client: fork earlier",
         ));
     }
-    Ok(runtime.handle().clone())
+    Ok(handle.clone())
 }
 
 /// The URL without options, and without TLS. It only serves as a name, so it must not need the feature `tls`.

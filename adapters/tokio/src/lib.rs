@@ -55,10 +55,6 @@ impl TokioRuntime {
     /// The runtime of the calling task, without a thread of its own. If tasks of that runtime block or compute for long, the
     /// client may fail to renew its leases. I/O and time must be enabled (`enable_all`).
     ///
-    /// [Close](Client::close) the client before you drop that runtime. Otherwise the locks of its tasks stay until their leases
-    /// end, and tokio may panic in a task of another runtime that uses the client. quorlock catches that panic, unless panics
-    /// abort.
-    ///
     /// # Errors
     /// The caller is not in a tokio runtime.
     pub fn current() -> io::Result<Self> {
@@ -71,12 +67,6 @@ impl TokioRuntime {
     pub const fn with_handle(handle: Handle) -> Self {
         let thread = None;
         Self { handle, thread }
-    }
-
-    /// The handle of the tokio runtime.
-    #[must_use]
-    pub const fn handle(&self) -> &Handle {
-        &self.handle
     }
 }
 
