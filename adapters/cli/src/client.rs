@@ -272,15 +272,15 @@ impl AdminConnection {
         patience: Duration,
     ) -> io::Result<Self> {
         let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
-        let mut config = url.clone().into_config();
         let connected = within(connect_timeout, url.target().connect(&runtime).map(Ok)).await;
-        let stream = match connected {
-            // a port without TLS may never answer the handshake
-            Err(late) if config.tls => Err(io::Error::other(format!(
-                "{late}, and check that this port has TLS"
-            ))),
-            connected => connected?,
-        }?;
+        // a port without TLS may never answer the handshake
+        let hint = if url.config().tls {
+            ", and check that this port has TLS"
+        } else {
+            ""
+        };
+        let stream = connected.map_err(|late| io::Error::other(format!("{late}{hint}")))??;
+        let mut config = url.into_config();
         config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,

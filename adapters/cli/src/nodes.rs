@@ -75,7 +75,7 @@ impl NodeGroup {
         }
         let urls = groups.iter().flat_map(|it| &it.urls);
         let nodes = NodeUrl::parse_all(urls).map_err(Failed::usage)?;
-        let has_password = |it: &NodeUrl| it.clone().into_config().credentials.is_some();
+        let has_password = |it: &NodeUrl| it.config().credentials.is_some();
         if args.password_file.is_some() && nodes.iter().any(has_password) {
             return Err(Failed::usage(
                 "both a URL and the password file have a password. If the file is for other servers, leave out --password-file \
@@ -86,7 +86,7 @@ impl NodeGroup {
         let over_tcp: Vec<&NodeUrl> = nodes.iter().filter(|it| !is_unix(it)).collect();
         if (args.ca_file.is_some() || args.cert_file.is_some() || args.server_name.is_some())
             && !over_tcp.is_empty()
-            && over_tcp.into_iter().all(|it| !it.clone().into_config().tls)
+            && over_tcp.into_iter().all(|it| !it.config().tls)
         {
             // the user expects encryption, and the first bytes would have the password
             return Err(Failed::usage(

@@ -295,7 +295,7 @@ fn cluster_of(seeds: &[NodeUrl]) -> Result<Option<ClusterConfig>, BuildError> {
         return Ok(None);
     };
     let settings = |seed: &NodeUrl| {
-        let mut node = seed.clone().into_config();
+        let mut node = seed.config().clone();
         node.name.clear();
         node
     };

@@ -99,6 +99,12 @@ impl NodeUrl {
 
     /// The settings of the node for the core: name, database and credentials.
     #[must_use]
+    pub const fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    /// As [`config`](Self::config), but takes the settings out.
+    #[must_use]
     pub fn into_config(self) -> NodeConfig {
         self.config
     }
