@@ -510,11 +510,12 @@ impl Acquisition {
         let has_kept = matches!(&self.state, State::Acquiring(round) if round.rivalry.kept > 0);
         let is_current = self.attempt == attempt;
         if let Some(history) = &mut self.history {
-            if answer == Ok(AcquireReply::Granted) {
+            let is_grant = answer == Ok(AcquireReply::Granted);
+            if is_grant {
                 history.former_holder.on_granted(cx.now, node, attempt);
-                history.granted_lately.insert(node);
-            } else if answer.is_ok() && (has_kept || self.request.adopts.is_some()) {
-                history.granted_lately.insert(node);
+            }
+            if is_grant || answer.is_ok() && (has_kept || self.request.adopts.is_some()) {
+                history.known_alive.insert(node);
             }
         }
         match &mut self.state {
@@ -749,7 +750,7 @@ impl Acquisition {
         self.waits_since = cx.now;
         let history = self.history_mut();
         history.contention.learn(Decision::Lost);
-        history.granted_lately = NodeSet::EMPTY;
+        history.known_alive = NodeSet::EMPTY;
         history.note_round(cx, round);
         // If no node is contended, no message of a release will come. So pause: an immediate round would fail in the same way,
         // again and again.

@@ -37,7 +37,7 @@ pub(crate) struct History {
     /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
     /// late. For an adoption, and after a round has kept its grants, the set also has the nodes that refused without an error.
     /// The lock waits for them too, because their next refusal may show that it must give up.
-    pub(super) granted_lately: NodeSet,
+    pub(super) known_alive: NodeSet,
 }
 
 impl History {
@@ -51,7 +51,7 @@ impl History {
         former_holder: FormerHolder::NONE,
         counters: Counters::new(None),
         immediate_retries: 0,
-        granted_lately: NodeSet::EMPTY,
+        known_alive: NodeSet::EMPTY,
     };
 
     /// Keeps a round that another one will follow, and why nodes could not vote in it.

@@ -180,7 +180,7 @@ pub(super) fn late_nodes(
     {
         NodeSet::EMPTY
     } else if may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
-        cx.nodes.late_at(cx.now).difference(history.granted_lately)
+        cx.nodes.late_at(cx.now).difference(history.known_alive)
     } else {
         cx.nodes.late_at(cx.now)
     }

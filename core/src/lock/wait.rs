@@ -249,7 +249,7 @@ impl Acquisition {
         let Some(round) = history.last_round else {
             return Instant::ORIGIN;
         };
-        let got_votes = !round.granted.union(history.granted_lately).is_empty();
+        let got_votes = !round.granted.union(history.known_alive).is_empty();
         let may_wake_others = self.request.keys.are_several() && got_votes;
         if may_wake_others && self.attempt > ROUNDS_WITHOUT_PAUSE && !self.has_met_rival() {
             let retry = cx.config.timing.retry;
