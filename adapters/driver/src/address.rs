@@ -94,10 +94,7 @@ pub(crate) async fn connect(
         addresses.rotate_left(first);
     }
     let stream = race(&**runtime, addresses).await?;
-    let failure = lookups
-        .counter(address)
-        .cloned()
-        .map(|it| PendingFailure(Some(it)));
+    let failure = PendingFailure(lookups.counter(address).cloned());
     let stream = match tls {
         #[cfg(feature = "tls")]
         Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
@@ -105,10 +102,10 @@ pub(crate) async fn connect(
         Some(tls) => match *tls {},
         None => stream,
     };
-    Ok(match failure {
-        Some(failure) => Box::new(CountedStream { stream, failure }),
-        None => stream,
-    })
+    if failure.0.is_none() {
+        return Ok(stream);
+    }
+    Ok(Box::new(CountedStream { stream, failure }))
 }
 
 /// Counts a failure when it is dropped, unless it is `None` by then.
