@@ -169,26 +169,26 @@ impl Keeper {
         loop {
             let has_children = self.tend_children();
             let left = tree::descendants_through(|child| !self.inherited.contains(&child));
-            // a search that works finds every child; the inherited ones are left out here
-            let has_missed = left.is_empty() && has_children && tree::ADOPTS;
-            let is_blind = has_missed && (self.inherited.is_empty() || !tree::finds_all());
-            if left.is_empty() && !is_blind {
-                return;
-            }
-            if is_blind && rustix::process::getpid().is_init() {
-                // the end of the first process of a container would kill all others anyway
-                let _ = nix::sys::signal::kill(
-                    nix::unistd::Pid::from_raw(-1),
-                    nix::sys::signal::SIGKILL,
-                );
-            } else if is_blind && !is_reported {
-                is_reported = true;
-                tracing::error!(
-                    "lock-keeper has died, and quorlock can't read /proc to find the processes of the command: the lock is \
-                     kept until all child processes of quorlock have ended"
-                );
-            }
-            if let Some(pid) = tree::kill_all(left, None)
+            if left.is_empty() {
+                // a search that works finds every child; the inherited ones are left out here
+                let may_have_failed = self.inherited.is_empty() || !tree::finds_all();
+                if !(tree::ADOPTS && has_children && may_have_failed) {
+                    return;
+                }
+                if rustix::process::getpid().is_init() {
+                    // the end of the first process of a container would kill all others anyway
+                    let _ = nix::sys::signal::kill(
+                        nix::unistd::Pid::from_raw(-1),
+                        nix::sys::signal::SIGKILL,
+                    );
+                } else if !is_reported {
+                    is_reported = true;
+                    tracing::error!(
+                        "lock-keeper has died, and quorlock can't read /proc to find the processes of the command: the lock is \
+                         kept until all child processes of quorlock have ended"
+                    );
+                }
+            } else if let Some(pid) = tree::kill_all(left, None)
                 && !is_reported
             {
                 is_reported = true;
