@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use core::net::SocketAddr;
+use core::time::Duration;
 use std::env;
 use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -132,6 +133,20 @@ fn the_proxy_outlives_its_server() {
         let _client = TcpStream::connect(&address).unwrap();
         assert!(shown.next().unwrap().unwrap().contains("can't be served"));
     }
+}
+
+/// The client keeps its connection open. The server would pile up replies that the proxy never reads.
+#[test]
+fn the_proxy_closes_the_connection_to_a_server_that_it_can_not_understand() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (_proxy, address, _shown) = start_proxy(&listener.local_addr().unwrap().to_string());
+    let _client = TcpStream::connect(&address).unwrap();
+    let (mut server, _) = listener.accept().unwrap();
+    server.write_all(b"no RESP\r\n").unwrap();
+    server
+        .set_read_timeout(Some(Duration::from_secs(10)))
+        .unwrap();
+    assert_eq!(server.read(&mut [0]).unwrap(), 0);
 }
 
 /// A server does not answer an empty command.
