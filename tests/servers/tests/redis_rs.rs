@@ -4,19 +4,22 @@
 use core::cell::Cell;
 use core::future::poll_fn;
 use core::net::SocketAddr;
+use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
+use std::panic::catch_unwind;
+use std::process;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_redis::{
-    AcquireError, Client, Guard, LostCause, Replication, RestartCheck, Runtime, Stream, Task,
-    Timer, Timing, TokioRuntime, Verdict,
+    AcquireError, Builder, Client, Guard, LostCause, Replication, RestartCheck, Runtime, Stream,
+    Task, Timer, Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background, wait_until};
@@ -345,6 +348,64 @@ async fn drop_the_client_while_the_server_is_down() {
 fn the_connection_of_the_program_outlives_the_client() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(drop_the_client_while_the_server_is_down());
+}
+
+/// The settings are those of the crate's docs. With the default number of retries, redis-rs would keep the refusal.
+#[test]
+fn the_advised_settings_outlast_a_change_of_the_password() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let mut admin = Connection::to(&server);
+    admin.call(&["ACL", "SETUSER", "app", "on", ">word", "~*", "&*", "+@all"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let config = ConnectionManagerConfig::new()
+            .set_max_delay(Duration::from_millis(250))
+            .set_number_of_retries(100);
+        let redis = redis::Client::open(format!("redis://app:word@{}", server.address())).unwrap();
+        let connection = redis.get_connection_manager_with_config(config).await;
+        let builder = quorlock_redis::builder([("node", connection.unwrap())]).unwrap();
+        let request = builder.build().unwrap().lock("k");
+        admin.call(&["ACL", "SETUSER", "app", "<word"]);
+        admin.call(&["CLIENT", "KILL", "USER", "app"]);
+        let refused = request.clone().acquire_within(Duration::from_secs(4)).await;
+        refused.unwrap_err();
+        admin.call(&["ACL", "SETUSER", "app", ">word"]);
+        let guard = request.acquire_within(Duration::from_secs(10)).await;
+        drop(guard.unwrap());
+    });
+}
+
+/// Runs `work` in a fork of this process, and says whether it has returned true.
+fn in_forked_child(work: impl FnOnce() -> bool) -> bool {
+    let fork::Fork::Parent(child) = fork::fork().unwrap() else {
+        // a panic must not continue the tests in the child
+        let succeeded = catch_unwind(AssertUnwindSafe(work)).unwrap_or(false);
+        process::exit(i32::from(!succeeded));
+    };
+    fork::waitpid(child).unwrap() == 0
+}
+
+/// smol and redis-rs need a thread that `fork` does not copy. Without the error, the child would hang.
+#[test]
+fn a_forked_child_gets_a_lock_with_tokio_and_an_error_with_the_other_adapters() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let redis = redis::Client::open(server.url()).unwrap();
+    let connection = runtime.block_on(redis.get_connection_manager()).unwrap();
+    let tokio = || quorlock_tokio::builder().nodes([server.url()]).unwrap();
+    let smol = || quorlock_smol::builder().nodes([server.url()]).unwrap();
+    let shared = || quorlock_redis::builder([("node", connection.clone())]).unwrap();
+    let gets_lock = |builder: Builder| {
+        let request = builder.build().unwrap().lock("k");
+        let guard = block_on(request.acquire_within(Duration::from_secs(10))).unwrap();
+        block_on(guard.release()).verdict == Verdict::Verified
+    };
+    assert!([tokio(), smol(), shared()].into_iter().all(gets_lock));
+
+    assert!(in_forked_child(|| gets_lock(tokio())));
+    for builder in [smol(), shared()] {
+        let error = || builder.build().unwrap_err().to_string();
+        assert!(in_forked_child(|| error().contains("fork earlier")));
+    }
 }
 
 /// A connection that blocks the runtime in which it is used, as big replies for the program do after redis-rs has connected again.
