@@ -89,8 +89,8 @@ impl Guard {
     /// Releases the lock, but keeps all clients from acquiring it for `span`, because its job is done.
     /// [`Client::job`](crate::Client::job) calls this for you. A lock that is lost, or has several keys, is only released.
     ///
-    /// If too few nodes answer, this waits until the lease or the mark ends, but at most for 10 s. A mark that is sent late lasts
-    /// up to 2 s, even beyond the end of `span`.
+    /// If too few nodes answer, this waits until the mark would end, but at most for 10 s and at least for `release_timeout`. It
+    /// never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond the end of `span`.
     pub async fn finish(mut self, span: Duration) -> Release {
         let (client, lock) = (&self.handle.state, self.end());
         client.with_core(|shared, now, _| shared.core.finish(now, lock, span).ok());

@@ -41,9 +41,9 @@ const OPEN_WAITS: u8 = 2;
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_COALESCED: usize = 32;
 
-/// The most counters in one `ZADD` after a `ZADD` for several locks has raised only some of its counters. That costs each of
-/// these locks two more round trips, each with a script. A lower limit would mean many more open commands, and so less capacity
-/// for rounds.
+/// The most counters in one `ZADD` for a while after a `ZADD` has raised only some of its counters. Each lock in such a `ZADD`
+/// needs two more round trips with a script. A lower limit would leave many more commands unanswered, and so less capacity for
+/// rounds.
 const FEW_COUNTERS: usize = 4;
 
 /// How long the client keeps to [`FEW_COUNTERS`] after the last such `ZADD`.
@@ -72,7 +72,7 @@ pub struct CoreClient {
     /// Connections to open, close or probe.
     outputs: VecDeque<Output>,
     random: Random,
-    /// Commands that are sent as one `ZADD`.
+    /// Commands that raise counters, and are sent as one `ZADD`.
     raises: Vec<Command>,
     /// Until this time, a `ZADD` has at most [`FEW_COUNTERS`].
     few_counters_until: Instant,
@@ -217,8 +217,8 @@ impl CoreClient {
         self.locks.is_queued(lock)
     }
 
-    /// Whether a lock was granted and the caller has not ended it since. It may be lost. If you end a lock or close the client
-    /// before you have polled its `Acquired`, that event still comes, and this returns false.
+    /// Returns true from the grant of a lock until you end the lock, even if the lock was lost meanwhile. If you end the lock or
+    /// close the client before you poll `Acquired`, you still get that event, but this method returns false.
     #[must_use]
     pub fn is_granted(&self, lock: LockId) -> bool {
         self.locks.table.is_granted(lock.0)
@@ -363,8 +363,9 @@ impl CoreClient {
         self.locks.extend(now, lock, ttl)
     }
 
-    /// Treats a held lock as expired: `Lost` follows, and its lease is not renewed any more. Call this if your own timer has told
-    /// the holder of a loss before you have polled `Extended`.
+    /// Treats a held lock as expired: the client reports `Lost` and stops renewing the lease. Your own timer may tell the
+    /// application that the lock is lost before you poll the `Extended` of a successful renewal. Call this then, so that the
+    /// client gives the lock up too.
     pub fn expire(&mut self, now: Instant, lock: LockId) {
         self.locks.advance(now);
         self.locks
@@ -690,7 +691,8 @@ impl CoreClient {
         } else {
             link.session.send(now, request, &self.scratch);
         }
-        // `WAITAOF` may block the connection for a second, so it is sent only after the node has granted something
+        // Without `fsync`, send `WAIT` right behind the command. With `fsync`, `handle_input` sends `WAITAOF` only after the node
+        // has granted something, because `WAITAOF` may block the connection for a second.
         if replication.is_some_and(|it| it.is_for(operation) && !it.fsync)
             && link.deferred.open_waits < OPEN_WAITS
         {

@@ -115,7 +115,7 @@ pub(crate) struct RetryPlan {
     pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
     pub(super) held_on: NodeSet,
-    /// A node has named this waiter as the next one in its queue.
+    /// The message of a release has named this waiter as the next one in the fair queue.
     pub(super) is_next: bool,
     /// The nodes are busy, or are connecting. The round starts when they have capacity, and at `at` the lock gives up.
     pub(super) no_capacity: bool,
@@ -253,7 +253,8 @@ impl Acquisition {
             .last_round
             .as_ref()
             .filter(|_| history.immediate_retries > 0);
-        // an immediate retry keeps the start time of the first round; the time since then becomes the lead of the token
+        // an immediate retry inherits `began`, from which the lead of its token grows; its validity still counts from its own
+        // start
         let began = retried.map_or(cx.now, |round| round.rivalry.began);
         if !cx.capacity()(group) {
             // an immediate retry ranks by the arrival of its request, because its first round may have waited for capacity too
@@ -447,8 +448,9 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // Another owner has the key, but the `ZADD` after this `SET` may still succeed. The lock must not take that for a
-            // grant, and conclude that the holder's key was deleted.
+            // `SET` has found another owner, but our `ZADD` may still succeed. If its reply comes after the round, it looks like
+            // a grant, and `former_holder` would conclude that someone has deleted the holder's key. So `former_holder` forgets
+            // this node.
             self.expect_no_release(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
@@ -457,7 +459,7 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // a node leaves `scriptless` if it refuses `TIME`, even one that another lock has sent
+            // if the node has refused the `TIME` of any lock, it has left `scriptless`: then we ask it by script
             Ok(is_done) => !is_done || !cx.nodes.scriptless.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
@@ -782,9 +784,9 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // A round that has just begun has few answers. So report why the previous round failed. A first round reports its silent
-        // nodes as failed only if it has lasted long enough: twice as long as the last decided round, and as long as the request
-        // waited before it.
+        // Choose the round that the error describes. A round younger than `stall_after` may have few answers, so use the previous
+        // round. If there is none, use this one, and count its silent nodes as failed only if it has lasted at least twice
+        // `round_took` and at least as long as the request waited for it.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -926,8 +928,8 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // Count the nodes that have stalled since we asked them. They are still connected, so the client can compare the clock of
-        // a new node with theirs.
+        // `follow_nodes` asks a new node only if the `trusted` nodes are a quorum, so that the client can compare its clock with
+        // theirs. Nodes that have stalled since we asked them count too, because they are still connected.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.granting.union(stalled.collect());
@@ -953,7 +955,7 @@ impl Acquisition {
 
 /// Whether a node has granted the lock, but has gone into quarantine since. The key of another owner may have expired early there.
 fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
-    // with the strict restart check, the verdict on a node that has just connected is still to come
+    // with the strict restart check, a node that has just connected has yet to say whether it is armed
     round.granted.contains(node) && cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node)
 }
 

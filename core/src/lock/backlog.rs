@@ -60,13 +60,13 @@ impl Backlog {
     }
 }
 
-/// A node may always get this many renewals before it answers.
+/// A node with fewer unanswered renewals than this has capacity for more.
 const LEAST_RENEWALS: usize = 1_024;
 
-/// With many locks, the limit of unanswered renewals for each node is the number of locks divided by this.
+/// With many locks, that limit rises to the number of locks divided by this.
 const LOCKS_PER_RENEWAL: usize = 8;
 
-/// Limits how many renewals a node gets before it answers.
+/// Holds automatic renewals back until a quorum of the nodes has few unanswered ones. A slow minority may have one for each lock.
 ///
 /// A client with 10,000 locks must not send 10,000 renewals at once to a slow server: every acquisition and release would have to
 /// wait behind them. A lock that waits here loses no validity, because the new lease counts from the moment when the renewal is

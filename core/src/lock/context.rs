@@ -31,7 +31,7 @@ const HEAD_START: u32 = 2 * MAX_RIVALS;
 /// See [`Context::turn`].
 const SHORTEST_TURN: Duration = Duration::from_millis(100);
 
-/// How far the tokens of a burst may get ahead of the first one, in µs. That is enough for the rounds that start together.
+/// How far [`Context::distinct_us`] may get ahead of the servers' time, in µs. That is enough for the rounds that start together.
 const LONGEST_SPREAD_US: u64 = 4_000;
 
 /// Everything that a lock uses besides its own state.
@@ -58,9 +58,9 @@ pub(crate) struct Context {
     pub(crate) joined_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
-    /// How long the last decided round took, without its wait for connections.
+    /// How long the last round took that won or led to a pause, without its wait for connections.
     pub(crate) round_took: Duration,
-    /// A server's clock may reach a deadline this much later than ours.
+    /// A server's clock may reach the deadline of a command this much later than ours.
     deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
     owners: u64,
@@ -112,9 +112,9 @@ impl Context {
         self.owner(self.owners)
     }
 
-    /// The servers' time for a token that plain commands may carry: `us`, or a little more, so that it is above the last one.
-    /// Locks that start together share one `ZADD`. If two of them have the same counter and token, it raises too few counters,
-    /// and all these locks must ask again.
+    /// Returns the servers' time from which a round with plain commands makes its token: `us`, or the last result plus 1 if that
+    /// result is less than 4 ms ahead of `us`. So locks that start together get different tokens. They share one `ZADD`. If two
+    /// of them had the same counter and token, it would raise too few counters, and all its locks would have to ask again.
     pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {
         let is_taken = (us..us.saturating_add(LONGEST_SPREAD_US)).contains(&self.last_us);
         self.last_us = if is_taken { self.last_us + 1 } else { us };
@@ -188,9 +188,9 @@ impl Context {
         }
     }
 
-    /// A quarter of [`Limits::in_flight`](crate::Limits). No round starts while this many commands are unsent. A node is busy if
-    /// about this many are unanswered. So unsent and unanswered commands together reach about half of `in_flight`, which is all
-    /// that acquires may use.
+    /// A quarter of [`Limits::in_flight`](crate::Limits). A new round waits while this many commands are unsent, unless it
+    /// follows a handover or keeps its grants. A node is busy if about this many are unanswered. So unsent and unanswered
+    /// commands together reach about half of `in_flight`, which is all that acquires may use.
     pub(crate) fn max_unsent(&self) -> usize {
         self.config.limits.in_flight / 4
     }
@@ -322,9 +322,10 @@ impl Context {
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
     }
 
-    /// The nodes that do not get the mark of a job; usually none. A release waits a minute for a node that is down or silent, and
-    /// a busy node may have just frozen. So if many releases are open, leaves out such nodes, unless they `may_hold` our key or a
-    /// quorum needs them.
+    /// Returns the nodes to which the client does not send the mark of a job; usually none. A node that does not answer keeps a
+    /// release open for a minute or more. So if many releases are open, the client skips nodes that are down, stalled or busy (a
+    /// busy node may just have frozen). It never skips a node that `may_hold` our key, and skips none unless the rest is a
+    /// quorum.
     pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
         let prompt = self.nodes.responsive.difference(self.busy);
         let absent = group.voters.difference(prompt.union(may_hold));

@@ -433,8 +433,8 @@ impl Lease {
         self.upkeep.0.as_mut()?.renewal.as_mut().filter(is_open)
     }
 
-    /// Asks every connected node to renew the lease, including slow ones, whose answer may still be in time. If the renewal
-    /// fails, the present validity stays.
+    /// Asks every connected voter to renew the lease, including slow ones, whose answer may still be in time. A node that has not
+    /// answered the last renewal is asked after that answer. If the renewal fails, the present validity stays.
     pub(crate) fn renew(&mut self, cx: &mut Context) {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
@@ -445,7 +445,8 @@ impl Lease {
         // for
         let left = Ttl::nearest(self.wanted_until.duration_since(cx.now));
         self.wanted_until = self.wanted_until.max(cx.keys_end(ttl));
-        // a node that has not answered may still start a lease of the former length
+        // Lower `self.ttl` only if all nodes have answered their renewals. An unanswered renewal may still run with the old
+        // length, and we compute `keys_end` from `self.ttl`.
         if self.upkeep.renewing.is_empty() {
             self.ttl = self.ttl.min(left);
         }
@@ -487,8 +488,8 @@ impl Lease {
         }
     }
 
-    /// Renews the lease. If the last attempt has just failed, only asks the nodes that have not renewed it, because the votes of
-    /// the others still count.
+    /// Renews the lease. If the last attempt is still open or has just failed, only asks the nodes whose vote is missing, because
+    /// the votes of the others still count.
     fn renew_or_retry(&mut self, cx: &mut Context) {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
@@ -704,8 +705,8 @@ impl Lease {
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
         self.keys_last(cx.keys_end(self.ttl));
-        // A node gets one repair at a time. Otherwise, if it refused the first one, the client would send it no release, although
-        // the second one may set our key.
+        // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two open repairs, the first could find
+        // another owner and remove the node from `may_hold`. The second could then set our key, and we would never release it.
         self.ask_to_repair(cx, nodes.difference(self.upkeep.reloaded), false);
     }
 
@@ -790,7 +791,8 @@ impl Lease {
         }
     }
 
-    /// Renews within an eighth of the remaining validity. The time differs between locks, so that not all of them act at once.
+    /// Moves a planned renewal into the next eighth of the remaining validity. The time differs between locks, so that not all of
+    /// them act at once.
     fn renew_soon(&mut self, cx: &Context) {
         let soon = self.validity.lost_at.duration_since(cx.now) / 8;
         self.renew_by(cx.now + share_of(self.id, soon));
@@ -856,8 +858,8 @@ impl Lease {
         self.upkeep.renew_again
     }
 
-    /// Reports that the lock is lost. Releases nothing yet: the holder may still have to stop its work, and the rest of the lease
-    /// keeps other clients away meanwhile.
+    /// Reports that the lock is lost. Does not delete our key yet: the holder may still have to stop its work, and the rest of
+    /// the lease keeps other clients away meanwhile.
     pub(crate) fn lose(&mut self, cx: &mut Context, cause: LeaseLostCause) {
         self.is_held = false;
         // our place in a fair queue may outlast the key, and would then keep other waiters away

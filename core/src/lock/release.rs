@@ -1,7 +1,7 @@
 //! How a lock is released: deletes our key on every node that may have it, and reports what came of that.
 //!
 //! A release starts when a lock is given back or cancelled, and after a lost round. It lives on after its lock. If a connection
-//! ends, the client sends the release again on the next one.
+//! ends, the client sends the release again on the next one, unless the release deletes the mark of a job.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -56,10 +56,11 @@ pub(crate) struct PendingRelease {
     unsent: NodeSet,
     /// Nodes that get the release again after a pause.
     retrying: NodeSet,
-    /// Nodes whose answer to an earlier release was lost, or was an unknown error. That release may have deleted the key.
+    /// Nodes whose answer to an earlier release was lost, or was an error that the client does not know. That release may have
+    /// deleted the key.
     in_doubt: NodeSet,
-    /// Nodes that were sent the release before `window` ended. If such a node may also execute commands of an old connection, it
-    /// gets the release again.
+    /// Nodes on which this release may run before our acquire, because we sent it before `window` ended. If the acquire may still
+    /// wait on an old connection to such a node, the client sends the release again when `window` ends.
     may_overtake: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
     reloaded: NodeSet,
@@ -78,7 +79,7 @@ pub(crate) struct PendingRelease {
     retry_at: Instant,
     /// How many pauses have ended while no caller waited.
     pauses: u8,
-    /// The caller that waits for the verdict, if there is one.
+    /// The caller that waits for the [`Verdict`], if there is one.
     pub(crate) report_to: Option<ReportTo>,
     /// If set, the release does not delete the key, but gives it to this owner.
     pub(super) next_owner: Option<Box<NextOwner>>,
@@ -339,8 +340,9 @@ impl PendingRelease {
         self.unsent.insert(node);
     }
 
-    /// A node of a cluster has named another node. Returns false after too many redirects: then the release pauses. The release
-    /// of a mark is dropped instead, also if the other node is not connected.
+    /// A node of a cluster has redirected the release. Returns whether the release follows. After too many redirects, it pauses
+    /// and tries again. But a release that deletes a mark never waits: the client drops it then, and also if the new node is not
+    /// connected.
     pub(crate) fn redirect(
         &mut self,
         now: Instant,
@@ -389,7 +391,7 @@ impl PendingRelease {
     }
 
     /// If no caller waits and fewer than a quorum of nodes still need the release, stops repeating it on nodes that have not
-    /// granted the lock. Notes these nodes as unconfirmed, and also the nodes that were left out of a mark.
+    /// granted the lock. `Closed` will report these nodes as unconfirmed, and also the nodes that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {

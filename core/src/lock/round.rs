@@ -64,7 +64,8 @@ pub(crate) struct Rivalry {
     pub(crate) began: Instant,
     /// The number of rounds that have kept their grants.
     pub(crate) kept: u32,
-    /// Nodes on which a rival has the key. On the other contended nodes, the key is too old to belong to a rival.
+    /// Nodes on which a rival has the key. The other contended nodes have a key that is too old for a rival, or have refused for
+    /// another reason.
     pub(crate) rival_nodes: NodeSet,
     /// When nodes without an answer become late.
     pub(crate) patience_ends: Instant,
@@ -183,7 +184,7 @@ impl Round {
         let mut fresh = unasked.intersection(granting);
         if !fresh.is_empty() && !self.group.suffices_with(granting) {
             fresh = NodeSet::EMPTY;
-            // nodes that have granted and left are a reason why the round can't go on, so its error must name them
+            // a node that has granted but no longer votes counts as failed, so that the error names it
             self.failed = self.failed.union(self.granted.difference(granting));
             self.granted = self.granted.intersection(granting);
         }
@@ -270,9 +271,9 @@ impl Round {
             .difference(self.freed)
     }
 
-    /// Nodes that have our key or may still get it. A node that was asked twice counts even if it refused the second command,
-    /// because the first one may have set our key. It does not count if the first command was `SET` and the script then found
-    /// another owner.
+    /// The nodes that have our key or may still get it: the asked nodes, without those that are contended or never got our `SET`.
+    /// A contended node stays in the set if we asked it twice, because the first command may have set our key. Exception: if the
+    /// script found another owner after our `SET`, our key is not there.
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.scriptless.difference(self.token_too_low);
         let taken = self.asked_again.difference(has_other_owner);
@@ -306,8 +307,8 @@ impl Round {
     }
 }
 
-/// When a quorum could be free: as soon as enough of the `leases` on the refusing nodes have ended. `available` is the number of votes
-/// that need no waiting. `None` if too few of the leases ever end, or if the available votes are enough. Sorts `leases`.
+/// When a quorum could be free: as soon as enough of the `leases` on the contended nodes have ended. `available` is the number of
+/// votes that need no waiting. `None` if too few of the leases ever end, or if the available votes are enough. Sorts `leases`.
 pub(crate) fn quorum_free_at(
     available: usize,
     needed: usize,

@@ -1,9 +1,9 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
-//! wins the tie-break. It *keeps its grants*: it leaves its key on the nodes that have granted the lock. Then it asks the other
-//! nodes again. Every other client releases its grants and waits. So one client goes on, and no client has to wait for a slow or
-//! silent node.
+//! wins the tie-break; late nodes and nodes with an old key are skipped. The winner *keeps its grants*: it leaves its key on the
+//! nodes that have granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits. So one
+//! client goes on, usually without waiting for a slow or silent node; [`late_nodes`] has the exceptions.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -36,7 +36,7 @@ const SHORTEST: Duration = Duration::from_millis(1);
 pub(crate) enum SplitStep {
     /// Keep the grants, and ask the other nodes again.
     KeepGrants,
-    /// Wait for more answers, but not for late nodes.
+    /// Wait for more answers.
     Wait,
     /// Release the grants, because another client goes on.
     ReleaseGrants,
@@ -165,13 +165,15 @@ pub(super) fn late_nodes(
     round: &Round,
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
-    // Without rivals, the vote of a slow node may be our only chance. But that node may hang by now.
+    // Without rivals, we may need the vote of a late node to win. So wait for late nodes that are `known_alive`, until the round
+    // is so old that they have probably frozen.
     let is_alone = round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
     let may_be_alive = is_early || cx.now < round.started + cx.config.timing.stall_after;
     // Keep our grants where the key of the former holder was deleted. If we released them, other waiters would think that the
     // former holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
-    // Distant rivals may each skip the node on which the other wins the tie-break. Then both would keep their grants.
+    // Two distant rivals may each ignore the late node where the other has its key. Then both think that they have won the
+    // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
     let lasts_long = round.rivalry.lasts_long(cx.now)
         && !round.is_freed(cx.nodes.late_at(cx.now).union(round.failed));
     if protects_holder

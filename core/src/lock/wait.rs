@@ -99,7 +99,8 @@ impl Acquisition {
                 );
                 let lease = seen.lease().map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
-                // `free_in` counts a node as failed if the round did not wait for its grant
+                // `free_in` may be too long, because it does not count on nodes that the round did not wait for. `until_expiry`
+                // assumes that they are free. Use the shorter time.
                 if let Some(left) = self.until_expiry(cx, held_on) {
                     pause = pause.min(left + margin);
                 }
@@ -457,8 +458,9 @@ fn soon(cx: &mut Context) -> Instant {
 
 /// How long a subscribed waiter waits without a message. It must ask again, because deleting a key by hand sends no message.
 ///
-/// A holder that renews always has about two thirds of its `lease` left, or more. If at least three fifths are `left`, the waiter
-/// asks within three quarters of that time, to see whether the holder has renewed (see [`deleted_key`](super::deleted_key)).
+/// Automatic renewals keep at least about two thirds of the `lease` left. So if `left` is at least three fifths of the lease, the
+/// holder probably renews. The waiter then asks again within three quarters of `left`, to see the new end of the lease before the
+/// old one passes (see [`deleted_key`](super::deleted_key)).
 fn look_around(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
         LOOK_AROUND.min(left * 3 / 4)

@@ -1,5 +1,6 @@
 //! The locks of one client that want the same key. The lock at the front asks the nodes for the key, or holds it. The others wait
-//! behind it, in the order of their requests. Under overload, the newest one may go first.
+//! behind it, in the order of their requests. Under overload, the newest one may go first. A single try and an adoption do not
+//! wait in the queue: they ask the nodes at once.
 //!
 //! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its queue
 //! when a second lock wants it, when a lock subscribes to its releases, or when the client asks for it right after its own
@@ -95,7 +96,8 @@ impl KeyQueue {
         self.front
     }
 
-    /// Lets the newest lock overtake the others. Call [`advance`](Self::advance) next, because the lock does not know its new position.
+    /// Makes the newest waiting lock the first. Call [`advance`](Self::advance) next: the lock's `State::Queued` still has the
+    /// old position, so `remove` would not find it.
     pub(super) fn prefer_newest(&mut self) {
         if let Some((_, newest)) = self.waiting.pop_last() {
             self.waiting.insert(0, newest);

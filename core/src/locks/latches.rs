@@ -1,8 +1,8 @@
 //! Which lock of several keys may ask the nodes.
 //!
 //! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
-//! can't get all latches waits for them. A lock that has lost a round gives its latches up. So there is no deadlock, and a waiter
-//! for a held key does not hold up the waiters for its other keys.
+//! can't get all latches waits for them, and may *reserve* the free ones meanwhile. A lock that has lost a round gives its
+//! latches up. So there is no deadlock, and a waiter for a held key does not hold up the waiters for its other keys.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

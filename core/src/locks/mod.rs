@@ -205,8 +205,8 @@ impl Locks {
         Ok(earlier)
     }
 
-    /// Releases a lock. `Released` follows, with the verdict. This also works for a lock that was lost. A second call is an
-    /// error, and does not release the lock again.
+    /// Releases a lock. `Released` follows, with the [`Verdict`](crate::event::Verdict). This also works for a lock that was
+    /// lost. A second call is an error, and does not release the lock again.
     ///
     /// # Errors
     /// The lock was not acquired, or it was released or cancelled.
@@ -221,8 +221,9 @@ impl Locks {
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
     /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
-    /// If too few nodes answer, `Released` waits until the lease or the mark ends, but at most for 10 s, or for `release_timeout`
-    /// if that is longer. A mark that is sent late lasts up to 2 s, even beyond the end of `span`.
+    /// If too few nodes answer, `Released` waits until the mark would end, but at most for 10 s and at least for
+    /// `release_timeout`. It never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond
+    /// the end of `span`.
     ///
     /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their keys lose the mark as well.
     ///
@@ -528,8 +529,8 @@ impl Locks {
         })
     }
 
-    /// Sets the present time, and returns it. It never goes back: if the caller's clock does, time stands still here until the clock
-    /// has caught up. Until then, no lease counts.
+    /// Sets `cx.now` and returns it. If the caller's clock goes back, `cx.now` stays until that clock catches up. If it goes back
+    /// by more than [`CLOCK_TOLERANCE`], all held locks are lost, and no round can win until it has caught up.
     pub(crate) fn advance(&mut self, now: Instant) -> Instant {
         let latest = self.cx.now;
         if now >= latest {
@@ -652,8 +653,8 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // The release of a finished job does not wait for `disk_delay`, because an answer that arrives after the mark has
-            // expired must not count as success. `mark_done` extends the timeout where that is safe.
+            // For a mark, do not raise the timeout to `disk_delay`: an answer could then arrive after the mark has expired, and
+            // count as success. `mark_done` extends the timeout while both the mark and our lock are valid.
             Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
             Some(_) | None => self.cx.config.release_timeout(),
         };

@@ -55,8 +55,8 @@ impl Locks {
         }
     }
 
-    /// Ends a lock that has failed, and calls the next one that has time for a round. Otherwise, if requests come faster than
-    /// they are served, the front would always be about to give up, and no round would win.
+    /// Removes a failed lock. If it was at the front, starts the next lock, but skips locks whose deadline is too near for a
+    /// round. Without this skip, under overload each lock would reach the front just before its deadline, and no round would win.
     pub(super) fn on_failed(&mut self, id: Id) {
         let found = self.table.get(id);
         let queued = found.acquisition.filter(|_| found.queue.is_some());

@@ -1,4 +1,4 @@
-//! Decides which nodes may vote for new locks: those that certainly have all locks that they have granted.
+//! Decides which nodes may vote for new locks: those that show no sign of lost keys or of a wrong clock.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
@@ -102,7 +102,7 @@ impl Nodes {
                 }
                 self.set_trust(node, Trust::Trusted);
                 self.timers.set(node.index(), Instant::NEVER);
-                // this quarantine may have replaced a shorter one
+                // the quarantine for the clock may have replaced a shorter one for a restart, so check the restart again
                 self.check_restart(now, config, node, &info, commands);
                 changed.insert(node);
             }
