@@ -93,7 +93,7 @@ impl Round {
         self.rivalry.rival_nodes.iter().next()
     }
 
-    /// Whether a node has reported a release, and a quorum is free now. The `absent` nodes do not count as free.
+    /// Whether a node may have become free since we asked it, and a quorum is free now. The `absent` nodes do not count as free.
     pub(super) fn is_freed(&self, absent: NodeSet) -> bool {
         !self.freed.is_empty() && self.group.suffices_without(self.held_on().union(absent))
     }
