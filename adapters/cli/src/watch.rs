@@ -21,6 +21,9 @@ use crate::report::{self, Fields, printable, unix_millis, written};
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// The longest wait for the name of a holder, whatever `--wait` says.
+const NAME_LIMIT: Duration = Duration::from_secs(2);
+
 /// `watch` misses changes while it waits for the name of a holder. So after it has waited in vain for a second, it asks for no
 /// names for this many seconds. A quick failure means a short pause.
 const NAME_BACKOFF: u32 = 8;
@@ -60,7 +63,7 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
         let status = status.map_err(Failed::usage)?;
         let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
         let asked = Instant::now();
-        if ask_at <= asked && !observer.find_holders([&status], Duration::MAX).await {
+        if ask_at <= asked && !observer.find_holders([&status], NAME_LIMIT).await {
             ask_at = Instant::now() + asked.elapsed().min(Duration::from_secs(1)) * NAME_BACKOFF;
         }
         let lock = observer.holding(&status);

@@ -244,6 +244,22 @@ fn a_slow_node_does_not_delay_the_name_of_a_holder() {
     assert!(told.contains("held by billing"), "{told}");
 }
 
+#[test]
+fn a_long_wait_does_not_make_watch_wait_long_for_a_name() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let slow = Proxy::start(fleet[0].address());
+    let urls = [format!("redis://{}", slow.address())];
+    let watch = Running::start(quorlock_on("watch", &urls, &["--wait", "1m", "key"]));
+    thread::sleep(Duration::from_secs(1));
+    slow.switch_door(Door::Hold);
+    let _holder = hold_as(&fleet[0], "billing", "a");
+    thread::sleep(Duration::from_secs(4));
+    watch.signal(Signal::INT);
+    let told = watch.finish().stdout;
+    assert!(told.contains("held by"), "{told}");
+}
+
 /// Otherwise the memory of a long `watch` grows with each new holder.
 #[test]
 fn the_name_of_a_former_holder_that_is_gone_is_forgotten() {
