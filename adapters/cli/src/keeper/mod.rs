@@ -68,8 +68,9 @@ pub(crate) fn run_helper() -> Option<Exit> {
 pub(crate) struct Keeper {
     /// `None` after the keeper has ended.
     pid: Option<Pid>,
-    /// Processes that a script has started before it became `quorlock` by `exec`. They do not belong to the command.
-    inherited: Vec<Pid>,
+    /// Processes that a script has started before it became `quorlock` by `exec`. They do not belong to the command. Each
+    /// has its start time, because a step of the command may get the id later.
+    inherited: Vec<(Pid, u64)>,
     orders: OwnedWriteHalf,
     news: Lines<BufReader<OwnedReadHalf>>,
 }
@@ -83,7 +84,11 @@ impl Keeper {
         tree::check_proc()?;
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        let inherited = tree::descendants();
+        let with_start = |pid| Some((pid, tree::started(pid)?));
+        let inherited = tree::descendants()
+            .into_iter()
+            .filter_map(with_start)
+            .collect();
         let (ours, its) = UnixStream::pair()?;
         send_stdin(&ours, io::stdin().as_fd())?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
@@ -134,9 +139,7 @@ impl Keeper {
                         self.pid = None;
                     }
                 }
-                Ok(Some((_, status))) if status.stopped() => {}
-                // another process may get this id
-                Ok(Some((pid, _))) => self.inherited.retain(|it| *it != pid),
+                Ok(Some(_)) => {}
                 Ok(None) => return true,
                 Err(_) => return false,
             }
@@ -163,12 +166,24 @@ impl Keeper {
         }
     }
 
+    /// Whether a process is inherited, or is in the group of an inherited one. Our own group does not count, because steps of the
+    /// command may be in it.
+    fn is_inherited(&self, pid: Pid) -> bool {
+        let [own, _] = tree::own_group_and_session();
+        let group = tree::group_of(pid).filter(|group| Some(*group) != own);
+        self.inherited
+            .iter()
+            .any(|(it, _)| *it == pid || group.is_some() && tree::group_of(*it) == group)
+    }
+
     /// Kills the processes of the command after the keeper was killed. Reports the first one that belongs to another user.
     pub(crate) async fn kill_what_it_left(&mut self, report: &Report) {
         let mut is_reported = false;
         loop {
             let has_children = self.tend_children();
-            let left = tree::descendants_through(|child| !self.inherited.contains(&child));
+            self.inherited
+                .retain(|(pid, start)| tree::may_still_run(*pid, *start));
+            let left = tree::descendants_through(|child| !self.is_inherited(child));
             if left.is_empty() {
                 // a search that works finds every child; the inherited ones are left out here
                 let may_have_failed = self.inherited.is_empty() || !tree::finds_all();

@@ -13,8 +13,8 @@ use std::process::Command;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, RawPid, Signal, WaitStatus, getpgid, getpgrp, getpid, getppid, getsid, kill_process,
-    kill_process_group, test_kill_process_group,
+    Pid, RawPid, Signal, WaitStatus, getpid, getppid, kill_process, kill_process_group,
+    test_kill_process, test_kill_process_group,
 };
 
 use super::link::{Assignment, helper, receive_stdin, send_stdin};
@@ -138,10 +138,9 @@ impl ProcessTree {
     /// The group of a command that has left the terminal's job, as `timeout` and `setsid` do. After the end of the command, all
     /// its processes outside the job.
     fn outside_job(&self) -> Vec<Pid> {
-        let group = |pid| getpgid(Some(pid)).ok();
         let mut found = self.terminal_job.map_or_else(Vec::new, |_| descendants());
-        found.retain(|pid| group(*pid) != self.terminal_job);
-        found.retain(|pid| self.command_has_ended() || group(*pid) == group(self.command));
+        found.retain(|pid| group_of(*pid) != self.terminal_job);
+        found.retain(|pid| self.command_has_ended() || group_of(*pid) == group_of(self.command));
         found
     }
 
@@ -149,7 +148,7 @@ impl ProcessTree {
     pub(super) fn steps(&self) -> Vec<Pid> {
         let groups = [Some(self.command), self.terminal_job];
         let mut found = descendants();
-        found.retain(|pid| getpgid(Some(*pid)).is_ok_and(|group| groups.contains(&Some(group))));
+        found.retain(|pid| group_of(*pid).is_some_and(|group| groups.contains(&Some(group))));
         found
     }
 
@@ -170,7 +169,7 @@ impl ProcessTree {
             Some(_) if !finds_all() => self.signal_command(signal),
             job => {
                 for pid in descendants_through(|child| Some(child) != witness) {
-                    if getpgid(Some(pid)).ok() == job {
+                    if group_of(pid) == job {
                         let _ = kill_process(pid, signal);
                     }
                 }
@@ -247,7 +246,7 @@ fn is_for_all_steps(signal: Signal) -> bool {
 fn signal_with_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) {
     let groups = signal_groups(all, shared, signal);
     for &pid in all {
-        if getpgid(Some(pid)).is_ok_and(|group| !groups.contains(&group.as_raw_pid())) {
+        if group_of(pid).is_none_or(|group| !groups.contains(&group.as_raw_pid())) {
             let _ = kill_process(pid, signal);
         }
     }
@@ -260,7 +259,7 @@ fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<R
     let of_parent = group_of_parent();
     let groups: BTreeSet<RawPid> = all
         .iter()
-        .filter_map(|pid| getpgid(Some(*pid)).ok())
+        .filter_map(|pid| group_of(*pid))
         .filter(|group| ![own, of_parent, shared].contains(&Some(*group)))
         .map(Pid::as_raw_pid)
         .collect();
@@ -348,7 +347,7 @@ fn descendants_by_parent(is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let pids: Vec<Pid> = pids.filter_map(Pid::from_raw).collect();
     let mut by_parent: HashMap<Pid, Vec<Pid>> = HashMap::new();
     for pid in pids {
-        if let Some([Some(parent), ..]) = numbers(pid) {
+        if let Some(parent) = parent(pid) {
             by_parent.entry(parent).or_default().push(pid);
         }
     }
@@ -375,17 +374,20 @@ pub(super) fn check_proc() -> io::Result<()> {
 
 /// The process group and the session of this process. `None` if they are not in our PID namespace.
 pub(crate) fn own_group_and_session() -> [Option<Pid>; 2] {
-    if !cfg!(target_os = "linux") {
-        return [Some(getpgrp()), getsid(None).ok()];
-    }
-    // `getpgrp` and `getsid` can't report a group or session outside our PID namespace
-    let [_, group, session] = numbers(getpid()).unwrap_or_default();
-    [group, session]
+    let session = nix::unistd::getsid(None).ok();
+    let session = session.and_then(|it| Pid::from_raw(it.as_raw()));
+    [group_of(getpid()), session]
+}
+
+/// The process group of a process. `None` if the process is gone, or if its group is not in our PID namespace.
+pub(super) fn group_of(pid: Pid) -> Option<Pid> {
+    // in the second case, the kernel answers 0, and `getpgid` of rustix panics
+    let group = nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+    Pid::from_raw(group.ok()?.as_raw())
 }
 
 fn group_of_parent() -> Option<Pid> {
-    let [_, group, _] = numbers(getppid()?)?;
-    group
+    group_of(getppid()?)
 }
 
 /// Whether a signal has stopped a process. `None` without /proc.
@@ -398,6 +400,17 @@ pub(super) fn threads(of: Pid) -> Option<u32> {
     stat(of)?.split(' ').nth(17)?.parse().ok()
 }
 
+/// When a process has started, in clock ticks since boot: field 22 of [`stat`]. A later process with the same id has another time.
+pub(super) fn started(of: Pid) -> Option<u64> {
+    stat(of)?.split(' ').nth(19)?.parse().ok()
+}
+
+/// Whether the process that has [`started`] at this time may still exist. If /proc can't be read, only its id counts.
+pub(super) fn may_still_run(pid: Pid, start: u64) -> bool {
+    let has_id = || test_kill_process(pid) != Err(Errno::SRCH);
+    started(pid).map_or_else(has_id, |it| it == start)
+}
+
 /// The fields of /proc/PID/stat from field 3 on, which is the state (see proc(5)). Field 2 is a name, which may contain spaces,
 /// parentheses, and bytes that are not UTF-8.
 fn stat(of: Pid) -> Option<String> {
@@ -407,11 +420,9 @@ fn stat(of: Pid) -> Option<String> {
     Some(rest.to_owned())
 }
 
-/// The parent, the process group and the session of a process: fields 4 to 6 of [`stat`].
-fn numbers(of: Pid) -> Option<[Option<Pid>; 3]> {
-    let stat = stat(of)?;
-    let mut fields = stat.split(' ').skip(1);
-    Some([(); 3].map(|()| Pid::from_raw(fields.next()?.parse().ok()?)))
+/// The parent of a process: field 4 of [`stat`].
+fn parent(of: Pid) -> Option<Pid> {
+    Pid::from_raw(stat(of)?.split(' ').nth(1)?.parse().ok()?)
 }
 
 #[cfg(all(test, target_os = "linux"))]

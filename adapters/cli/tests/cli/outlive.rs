@@ -320,6 +320,61 @@ fn in_namespace(options: &[&str], inner: &Command) -> Option<Command> {
     Some(through(&words, inner))
 }
 
+/// Runs `quorlock` by `exec` after the script `before`, in a PID namespace whose first process is a shell. That shell then runs
+/// `after`, and this returns its output. The process group of `quorlock` is outside the namespace.
+fn after_exec(before: &str, script: &str, after: &str) -> Option<String> {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    fs::write(marks.path("start"), format!("{before}\nexec \"$@\"")).unwrap();
+    let inner = run_on(&[], &["--embedded", "1", "key", "--", "sh", "-c", script]);
+    let first = format!("sh start \"$@\"; echo $?; {after}");
+    let mut command = in_namespace(
+        &["--mount-proc"],
+        &through(&["sh", "-c", &first, "sh"], &inner),
+    )?;
+    command.current_dir(marks.directory());
+    Some(Running::start(command).finish().stdout)
+}
+
+/// A sidecar that leaves an orphan after the command has started.
+const SIDECAR: &str = "sh -c 'echo $$ > sidecar; until [ -e started ]; do sleep 0.02; done
+    (sleep 60 & echo $! > part); mv part orphan; exec sleep 60' &
+    until [ -s sidecar ]; do sleep 0.02; done";
+
+/// Starts a step, and kills the keeper after the [`SIDECAR`] has left its orphan.
+const KILL_KEEPER: &str = "sleep 60 & echo $! > step; touch started; until [ -e orphan ]; do sleep 0.02; done; kill -9 $PPID; wait";
+
+/// Prints the names of the processes that still exist.
+const SURVIVORS: &str = "for it in step sidecar orphan; do grep -qs '^State:.[^Z]' /proc/$(cat $it || echo none)/status && echo $it; done";
+
+/// The kernel reports the group of this orphan as 0. `quorlock` can't tell the orphan from a step.
+#[test]
+fn steps_are_killed_although_a_process_group_is_outside_the_namespace() {
+    if let Some(output) = after_exec(SIDECAR, KILL_KEEPER, SURVIVORS) {
+        assert_eq!(output, "137\nsidecar\n");
+    }
+}
+
+#[test]
+fn the_death_of_the_keeper_spares_the_whole_group_of_a_sidecar() {
+    if let Some(output) = after_exec(&format!("setsid {SIDECAR}"), KILL_KEEPER, SURVIVORS) {
+        assert_eq!(output, "137\nsidecar\norphan\n");
+    }
+}
+
+#[test]
+fn a_step_with_the_id_of_a_former_child_of_the_sidecar_is_killed() {
+    let before = "sh -c 'sleep 60 & echo $! > child; wait; touch reaped' &
+        until [ -s child ]; do sleep 0.02; done";
+    // the pause gives the step a later start time, which has steps of 10 ms
+    let script = "read id < child; kill $id; until [ -e reaped ]; do sleep 0.02; done; sleep 0.02
+        (echo $((id - 1)) > /proc/sys/kernel/ns_last_pid; setsid sleep 60 & echo $! > step; echo $(($! - id)))
+        sleep 0.2; kill -9 $PPID";
+    if let Some(output) = after_exec(before, script, SURVIVORS) {
+        assert_eq!(output, "0\n137\n");
+    }
+}
+
 /// The process ids in such a /proc name other processes, so the command would outlive its lock.
 #[test]
 fn no_command_starts_if_proc_is_from_another_namespace() {
