@@ -44,7 +44,7 @@ pub enum Mistake {
     NoLock(String),
     /// The loop has not asked all nodes for the lock.
     #[error(
-        "the second of three nodes never got the lock: give the client all nodes, and connect to each of them"
+        "one of three nodes never got the lock: give the client all nodes, and connect to each of them"
     )]
     MissingNode,
     /// The loop did not connect again after a connection was closed.
@@ -78,7 +78,7 @@ const FROZEN: Duration = Duration::from_secs(4);
 const SLACK: Duration = Duration::from_millis(500);
 
 /// Runs a loop with nodes that behave badly, and checks on the nodes what it does. The loop must draw a random client id,
-/// use more than one node, renew in time, connect again after a connection was closed, not wait for one frozen node of three,
+/// use all nodes, renew in time, connect again after a connection was closed, not wait for one frozen node of three,
 /// and release at once. This takes about 8 seconds.
 ///
 /// `run` must carry out a [`Trial`] from beginning to end. It may do so in another process.
@@ -87,7 +87,9 @@ const SLACK: Duration = Duration::from_millis(500);
 /// The first mistake.
 pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
     let first = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
+    first.ended?;
     let second = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
+    second.ended?;
     let client = |owner: &Bytes| {
         owner
             .split(|byte| *byte == b'-')
@@ -112,15 +114,15 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     try_once(&mut run, &start(1)?, LONG, |_| {})?.check(LONG, Mistake::NotRenewed)?;
     // So far, the loop has renewed in time. If it is late with one frozen node, it must be waiting for that node.
     let servers = &start(3)?;
-    let mut has_second = false;
+    let mut is_on_all = false;
     let (seen, _) = with_thaw(servers, frozen, |_until_the_end| {
         try_once(&mut run, servers, LONG, |servers| {
-            has_second = await_second_node(servers);
+            is_on_all = await_all_nodes(servers);
             freeze_last(servers);
         })
     });
     seen?.check(LONG, |_| Mistake::WaitsForOneNode)?;
-    if !has_second {
+    if !is_on_all {
         return Err(Mistake::MissingNode);
     }
     let cut = try_once(&mut run, &start(1)?, LONG, |servers| {
@@ -130,20 +132,23 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     cut.check(LONG, Mistake::NotReconnected)
 }
 
-/// What the first node has seen of a lock.
+/// What the nodes have seen of a lock, and how the loop has ended.
 struct Seen {
     owner: Bytes,
-    /// The time from the start of the loop until the node had the lock.
+    /// The time from the start of the loop until a node had the lock.
     startup: Duration,
     held: Duration,
+    ended: io::Result<()>,
 }
 
 impl Seen {
-    /// Checks that the lock was on the node for as long as it was held. If it was gone earlier, that is the mistake `early`.
-    fn check(&self, hold: Duration, early: fn(Duration) -> Mistake) -> Result<(), Mistake> {
+    /// Checks that the lock was on the nodes for as long as it was held. If it was gone earlier, that is the mistake `early`,
+    /// which also explains an error of the loop.
+    fn check(self, hold: Duration, early: fn(Duration) -> Mistake) -> Result<(), Mistake> {
         if self.held + SHORT < hold {
             return Err(early(hold.saturating_sub(self.held)));
         }
+        self.ended?;
         if self.held > hold + SLACK {
             return Err(Mistake::LateRelease(self.held.saturating_sub(hold)));
         }
@@ -169,11 +174,11 @@ fn with_thaw<T>(
     })
 }
 
-/// Waits until the second node has the lock. Before that, freezing the third node would leave a correct loop without a quorum.
-/// Returns false if the wait takes longer than the lease.
-fn await_second_node(servers: &[Server]) -> bool {
+/// Waits until all nodes have the lock. Before that, freezing one of them may leave a correct loop without a quorum. Returns false
+/// if the wait takes longer than the lease.
+fn await_all_nodes(servers: &[Server]) -> bool {
     let began = Instant::now();
-    while servers.get(1).is_some_and(|it| owner_on(it).is_none()) {
+    while servers.iter().any(|it| owner_on(it).is_none()) {
         if began.elapsed() >= LEASE {
             return false;
         }
@@ -191,7 +196,7 @@ fn start(nodes: u64) -> io::Result<Vec<Server>> {
     (0..nodes).map(start).collect()
 }
 
-/// Runs the loop once. `trouble` is called when the first node has the lock.
+/// Runs the loop once. `trouble` is called when a node has the lock.
 fn try_once(
     run: &mut impl FnMut(&Trial) -> io::Result<()>,
     servers: &[Server],
@@ -213,8 +218,10 @@ fn try_once(
         drop(sender);
         (ended, watcher.join())
     });
-    ended?;
-    seen.ok().flatten().ok_or(Mistake::NoLock(task.key))
+    let Ok(Some(seen)) = seen else {
+        return Err(ended.map_or_else(Mistake::Failed, |()| Mistake::NoLock(task.key)));
+    };
+    Ok(Seen { ended, ..seen })
 }
 
 /// The owner of the lock on this node.
@@ -222,14 +229,14 @@ fn owner_on(server: &Server) -> Option<Bytes> {
     server.look(&Bytes::from(KEY))?.value
 }
 
-/// Watches the lock on the first node until the loop has ended.
+/// Watches the lock until the loop has ended. Leaves out the third node, because it may be frozen.
 fn watch(
     servers: &[Server],
     has_ended: impl Fn() -> bool,
     trouble: impl FnOnce(&[Server]),
 ) -> Option<Seen> {
     const PAUSE: Duration = Duration::from_micros(200);
-    let owner = || owner_on(servers.first()?);
+    let owner = || servers.iter().take(2).find_map(owner_on);
     let began = Instant::now();
     let found = loop {
         match owner() {
@@ -252,5 +259,6 @@ fn watch(
         owner: found,
         startup: since.duration_since(began),
         held: since.elapsed(),
+        ended: Ok(()),
     })
 }

@@ -4,7 +4,7 @@
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::Instant;
@@ -283,35 +283,46 @@ fn a_loop_that_panics_does_not_hang() {
     quorlock_embedded::try_loop(|_| panic!("a fault of the loop")).ok();
 }
 
-/// Tries a loop that calls `at` in each phase of a trial. It uses at most this many `nodes` itself.
-fn try_with(nodes: usize, at: impl Fn(&str, &Trial)) -> Result<(), Mistake> {
+/// Tries a loop that calls `at` in each phase of a trial. It sends the commands of a phase only to the nodes that it `uses` then,
+/// and never waits for the third node.
+fn try_with(
+    uses: impl Fn(&str, usize) -> bool,
+    at: impl Fn(&str, &Trial) -> io::Result<()>,
+) -> Result<(), Mistake> {
     let mut runs = 0;
     quorlock_embedded::try_loop(|trial| {
         runs += 1;
         let (key, owner) = (trial.key.as_bytes(), format!("{runs}-1"));
-        let send = |command: &[&[u8]]| {
-            for node in trial.nodes.iter().take(nodes) {
+        let send = |phase: &str, command: &[&[u8]]| {
+            let nodes = trial.nodes.iter().enumerate();
+            for (index, node) in nodes.filter(|it| trial.nodes.len() == 1 || uses(phase, it.0)) {
                 let (mut client, mut bytes) = (Client::connect(*node), BytesMut::new());
                 encode::command(&mut bytes, command);
                 client.stream.write_all(&bytes).unwrap();
-                // the trial may cut the reply
-                client.stream.read_exact(&mut [0]).unwrap();
+                if index < 2 {
+                    // the trial may cut the reply
+                    client.stream.read_exact(&mut [0]).unwrap();
+                }
             }
         };
         let lease = trial.lease.as_millis().to_string();
         let set: [&[u8]; 5] = [b"SET", key, owner.as_bytes(), b"PX", lease.as_bytes()];
-        at("acquire", trial);
-        send(&set);
-        let until = Instant::now() + trial.hold + Duration::from_millis(100);
+        at("acquire", trial)?;
+        send("acquire", &set);
+        let until = Instant::now() + trial.hold;
         while Instant::now() < until {
-            thread::sleep(Duration::from_millis(100));
-            send(&set);
-            at("renew", trial);
+            thread::sleep(trial.hold.min(Duration::from_millis(100)));
+            send("renew", &set);
+            at("renew", trial)?;
         }
-        at("release", trial);
-        send(&[b"DEL", key]);
+        at("release", trial)?;
+        send("release", &[b"DEL", key]);
         Ok(())
     })
+}
+
+fn all_nodes(_phase: &str, _node: usize) -> bool {
+    true
 }
 
 /// The mistake of a loop that blocks on each node in this phase.
@@ -320,14 +331,41 @@ fn blocking_in(phase: &str) -> Mistake {
         for node in trial.nodes.iter().filter(|_| now == phase) {
             Client::connect(*node).call(&[b"PING"]);
         }
+        Ok(())
     };
-    try_with(2, block).unwrap_err()
+    try_with(all_nodes, block).unwrap_err()
 }
 
 #[test]
-fn a_loop_that_uses_only_its_first_node_is_noticed() {
-    let mistake = try_with(1, |_, _| {}).unwrap_err();
+fn a_loop_that_leaves_out_a_node_is_noticed() {
+    let mistake = try_with(|_, node| node < 2, |_, _| Ok(())).unwrap_err();
     assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
+}
+
+#[test]
+fn a_loop_that_releases_only_its_first_node_is_noticed() {
+    let uses = |phase: &str, node| phase != "release" || node == 0;
+    let mistake = try_with(uses, |_, _| Ok(())).unwrap_err();
+    assert!(matches!(mistake, Mistake::LateRelease(_)), "{mistake}");
+}
+
+/// The first node gets the lock 100 ms after the others.
+#[test]
+fn a_slow_connect_to_the_first_node_is_no_mistake() {
+    try_with(|phase, node| phase != "acquire" || node != 0, |_, _| Ok(())).unwrap();
+}
+
+#[test]
+fn a_loop_that_fails_because_it_has_lost_its_lock_is_told_the_reason() {
+    let oversleep = |phase: &str, trial: &Trial| {
+        if phase == "renew" && trial.hold > trial.lease {
+            thread::sleep(trial.lease);
+            return Err(io::Error::other("lost"));
+        }
+        Ok(())
+    };
+    let mistake = try_with(all_nodes, oversleep).unwrap_err();
+    assert!(matches!(mistake, Mistake::NotRenewed(_)), "{mistake}");
 }
 
 #[test]
@@ -355,8 +393,9 @@ fn a_slow_start_is_no_mistake() {
         if phase == "acquire" && trial.hold < trial.lease {
             thread::sleep(Duration::from_millis(4_100));
         }
+        Ok(())
     };
-    try_with(2, start).unwrap();
+    try_with(all_nodes, start).unwrap();
 }
 
 #[test]
