@@ -195,9 +195,10 @@ impl Drop for MemoryConnection {
 
 /// The time until the output of a node reaches the client.
 const LATENCY: Duration = Duration::from_micros(100);
-/// How many bytes a socket accepts until it is full, and how many are read at a time. It is small, so that a test also
-/// covers partial reads and writes.
+/// How many bytes a socket accepts until it is full. It is small, so that a test also covers partial writes.
 const ROOM: usize = 1_000;
+/// How many bytes are read at a time: less than most replies.
+const PIECE: usize = 16;
 
 /// The connections of one [`CoreClient`](quorlock_core::CoreClient) to nodes in memory, and its clock. The clock jumps to the time
 /// of the next event.
@@ -296,7 +297,7 @@ impl Sockets {
     pub fn wait(&mut self, until: Option<Instant>) -> Vec<(Conn, SocketEvent)> {
         self.open.retain(|conn, socket| {
             let bytes = socket.connection.receive();
-            let pieces = bytes.chunks(ROOM).map(BytesMut::from);
+            let pieces = bytes.chunks(PIECE).map(BytesMut::from);
             self.events
                 .extend(pieces.map(|piece| (*conn, SocketEvent::Received(piece))));
             let is_open = socket.connection.is_open();
