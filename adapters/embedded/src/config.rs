@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 /// The configuration of a [`Node`](crate::Node).
 ///
-/// The default has no password, the default limits, and a new run id, like a server process that has just started.
+/// The default has no password, the default limits, and a new run id. It is a first incarnation, so it votes at once, unlike a
+/// real server that has just started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServerConfig {
     /// Whether this is the first incarnation of the node, so that it can't have forgotten a lock. Clients with the default

@@ -17,6 +17,8 @@ use crate::time::ServerTime;
 
 /// A node that serves on a loopback address until it is stopped or dropped.
 ///
+/// It uses the clock of the machine, like a client with its own thread. Pausing the time of tokio affects neither.
+///
 /// ```
 /// use std::io::{Read, Write};
 /// use quorlock_embedded::{ServerConfig, Server};
@@ -123,6 +125,9 @@ impl Server {
     }
 
     /// Closes all connections and ends their threads. Dropping the server does the same.
+    ///
+    /// To test a restart, start the next server on the same address without [`ServerConfig::first_incarnation`]. Otherwise it
+    /// votes at once, although it has lost its locks, and two clients may hold the same lock.
     pub fn stop(self) {
         drop(self);
     }
