@@ -351,9 +351,21 @@ fn best(named: &BTreeMap<usize, NamedPrimary>) -> Option<(&usize, &NamedPrimary)
 
 /// The epoch of a primary, and how many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can
 /// leave a sentinel with the new epoch and the old primary.
+///
+/// The user may lack the right to read the epoch on some sentinels. Such an answer gets the epoch of the other answers with the same
+/// address. If there is none, the epochs can't be compared, and only the votes count.
 fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> (Option<u64>, usize) {
-    let votes = named.values().filter(|it| *it == primary).count();
-    (primary.epoch, votes)
+    let epoch_of = |answer: &NamedPrimary| {
+        let same = named.values().filter(|it| it.endpoint == answer.endpoint);
+        answer
+            .epoch
+            .or_else(|| same.filter_map(|it| it.epoch).max())
+    };
+    let are_known = named.values().all(|it| epoch_of(it).is_some());
+    let epoch = |answer: &NamedPrimary| epoch_of(answer).filter(|_| are_known);
+    let agrees =
+        |it: &&NamedPrimary| it.endpoint == primary.endpoint && epoch(it) == epoch(primary);
+    (epoch(primary), named.values().filter(agrees).count())
 }
 
 /// How long the client waits for the other sentinels after these answers. `None` if no sentinel has named a primary.

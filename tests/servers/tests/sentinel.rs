@@ -168,6 +168,24 @@ fn the_majority_decides_between_primaries_of_one_epoch() {
     assert_eq!(lost.unwrap_err().cause, LostCause::KeyMissing);
 }
 
+/// Only the first `with_epoch` sentinels let the client read their epoch. The votes decide, unless both epochs are known.
+#[test]
+fn sentinels_without_an_epoch_have_a_vote() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let (stale, fresh) = ((&old, 1), (&new, 2));
+    for (with_epoch, named) in [(1, [stale, fresh, fresh]), (2, [stale, fresh, stale])] {
+        let sentinels = named.map(|(primary, epoch)| sentinel_of(primary, epoch, &plain));
+        for sentinel in sentinels.iter().skip(with_epoch) {
+            Connection::to(sentinel).order(&["ACL", "SETUSER", "default", "-sentinel|master"]);
+        }
+        let [first, second, third] = sentinels.each_ref().map(Server::address);
+        let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
+        smol::block_on(lock_on(&client_of(&url), &new));
+    }
+}
+
 /// The new primary lacks the lock, so another client can get it there. The holder must not wait for its next renewal to find out.
 #[test]
 fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
