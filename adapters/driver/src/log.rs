@@ -1,6 +1,7 @@
 //! Log lines and spans about locks and nodes. They never contain passwords.
 
 use core::panic::AssertUnwindSafe;
+use std::io;
 use std::panic::catch_unwind;
 
 use quorlock_core::event::{Verdict, Warning};
@@ -47,6 +48,16 @@ pub(crate) fn guarded(log: impl FnOnce()) {
 
 pub(crate) fn loss(keys: &Keys, cause: LostCause) {
     warn!(key = %keys, ?cause, "lock lost");
+}
+
+/// A sentinel has begun to fail while the client is connected to the primary.
+pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
+    guarded(|| {
+        info!(%error, "a sentinel can't be asked");
+        if was_last {
+            warn!(%error, "no sentinel can be asked, so the client would miss a failover");
+        }
+    });
 }
 
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {

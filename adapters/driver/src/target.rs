@@ -9,7 +9,7 @@ use core::future::{pending, poll_fn};
 use core::pin::pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -190,6 +190,8 @@ pub(crate) struct PrimaryWatch {
     answers: Answers,
     /// The primary that each sentinel has named last.
     named: BTreeMap<usize, NamedPrimary>,
+    /// The sentinels whose last answer was an error.
+    failing: BTreeSet<usize>,
     newest: NewestPrimary,
 }
 
@@ -294,6 +296,7 @@ impl Sentinels {
             named_by: named_by.clone(),
             answers,
             named,
+            failing: BTreeSet::new(),
             newest: newest.clone(),
         })
     }
@@ -390,11 +393,15 @@ impl PrimaryWatch {
             let named = match answer {
                 Ok(named) => named,
                 Err(error) => {
+                    if self.failing.insert(place) {
+                        log::sentinel_failed(&error, self.failing.len() == self.answers.len());
+                    }
                     // A lower epoch counts only after `REMEMBERED`. By then, another sentinel may be the first to answer.
                     is_given_up |= had_named_ours && error.downcast::<LowerEpoch>().is_ok();
                     continue;
                 }
             };
+            self.failing.remove(&place);
             self.named.insert(place, named.clone());
             let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
             let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
@@ -593,6 +600,7 @@ mod tests {
                 named_by: Address::Unix("sentinel".into()),
                 answers: Answers::from_iter([stream::iter(said).boxed()]),
                 named: [(1, named(2)), (2, named(2))].into(),
+                failing: BTreeSet::new(),
                 newest: NewestPrimary::default(),
             };
             assert_eq!(watch.moved().now_or_never().is_some(), moves, "{case}");

@@ -15,7 +15,7 @@ use futures_lite::future::block_on;
 use quorlock_driver::{Client, Guard, RestartCheck, Warning};
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Options, Server};
 use tracing_subscriber::fmt::format::FmtSpan;
 
 /// The log of all tests in this process.
@@ -37,7 +37,7 @@ impl io::Write for ToLog {
     }
 }
 
-fn logging_client(fleet: &Fleet) -> Client {
+fn logging_client(urls: Vec<String>) -> Client {
     static START: Once = Once::new();
     START.call_once(|| {
         let log = tracing_subscriber::fmt().with_writer(|| ToLog);
@@ -45,7 +45,7 @@ fn logging_client(fleet: &Fleet) -> Client {
         log.init();
     });
     let builder = quorlock_tokio::builder().restart_check(RestartCheck::Off);
-    builder.nodes(fleet.urls()).unwrap().build().unwrap()
+    builder.nodes(urls).unwrap().build().unwrap()
 }
 
 /// The lines of the log that have all these words.
@@ -60,7 +60,7 @@ fn lines_with(words: &[&str]) -> Vec<String> {
 fn a_node_that_refuses_all_locks_is_reported_once() {
     let fleet = Fleet::start(3);
     Connection::to(&fleet[1]).order(&["CONFIG", "SET", "maxmemory", "1"]);
-    let client = logging_client(&fleet);
+    let client = logging_client(fleet.urls());
     for _ in 0..50 {
         block_on(client.lock("key").run(async {})).unwrap();
         thread::sleep(Duration::from_millis(10));
@@ -79,7 +79,7 @@ fn a_node_that_refuses_all_locks_is_reported_once() {
 fn a_single_node_that_refuses_all_locks_is_reported_too() {
     let fleet = Fleet::start(1);
     Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
-    let client = logging_client(&fleet);
+    let client = logging_client(fleet.urls());
     block_on(client.lock("key").acquire_within(Duration::from_secs(1))).unwrap_err();
     let warning = client.nodes().remove(0).warning;
     assert!(matches!(warning, Some(Warning::Refuses(_))), "{warning:?}");
@@ -88,7 +88,7 @@ fn a_single_node_that_refuses_all_locks_is_reported_too() {
 #[test]
 fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
     let fleet = Fleet::start(1);
-    let client = logging_client(&fleet);
+    let client = logging_client(fleet.urls());
     let keys = ["first key", "second key"];
     let _guards = keys.map(|key| block_on(client.lock(key).acquire()).unwrap());
     thread::scope(|scope| {
@@ -107,7 +107,7 @@ fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
 #[test]
 fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     let fleet = Fleet::start(1);
-    let request = logging_client(&fleet).lock("deleted");
+    let request = logging_client(fleet.urls()).lock("deleted");
     let guard = block_on(request.ttl(Duration::from_secs(3)).acquire()).unwrap();
     Connection::to(&fleet[0]).call(&["DEL", "deleted"]);
     block_on(guard.lost());
@@ -120,7 +120,7 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
 #[test]
 fn a_subscriber_that_panics_costs_no_lock() {
     let fleet = Fleet::start(1);
-    let client = logging_client(&fleet);
+    let client = logging_client(fleet.urls());
     let kept = block_on(client.lock("kept").acquire()).unwrap();
     let short = client.lock(BREAKS_THE_LOG).ttl(Duration::from_millis(300));
     let _lost = block_on(short.auto_extend(false).acquire()).unwrap();
@@ -132,7 +132,7 @@ fn a_subscriber_that_panics_costs_no_lock() {
 #[test]
 fn the_span_of_each_call_is_a_child_of_the_span_of_its_caller() {
     let fleet = Fleet::start(1);
-    let client = logging_client(&fleet);
+    let client = logging_client(fleet.urls());
     let log = tracing_subscriber::fmt().with_writer(|| ToLog);
     let log = log.with_env_filter("info,quorlock_driver::calls=debug");
     let log = log.with_span_events(FmtSpan::CLOSE).finish();
@@ -181,7 +181,7 @@ fn the_destructor_of_a_thread_local_value_may_release_while_spans_are_on() {
     }
     thread_local!(static HELD: Cell<Option<Held>> = const { Cell::new(None) });
     let fleet = Fleet::start(1);
-    let request = logging_client(&fleet).lock("key");
+    let request = logging_client(fleet.urls()).lock("key");
     let hold = move || {
         // values are destroyed in the reverse order of their first use
         HELD.take();
@@ -189,4 +189,28 @@ fn the_destructor_of_a_thread_local_value_may_release_while_spans_are_on() {
     };
     thread::spawn(hold).join().unwrap();
     assert!(keys(&fleet[0]).is_empty());
+}
+
+/// The connection to the primary lasts, so no call fails. But the client would go on using that primary after a failover.
+#[test]
+fn sentinels_that_all_refuse_the_client_are_reported_once() {
+    let primary = Server::start(&Options::new());
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {} 2", primary.port());
+    let options = Options::new().into_sentinel().with_line(monitor);
+    let sentinels = [(); 2].map(|()| Server::start_young(&options));
+    let [first, second] = sentinels.each_ref().map(|it| it.address().to_string());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
+    let client = logging_client(vec![url]);
+    block_on(client.ready(Duration::from_secs(10))).unwrap();
+    let warnings = || lines_with(&["WARN", "would miss a failover"]).len();
+    for (sentinel, name, expected) in [(&sentinels[0], first, 0), (&sentinels[1], second, 1)] {
+        let mut admin = Connection::to(sentinel);
+        admin.order(&["ACL", "SETUSER", "default", ">new"]);
+        admin.call(&["CLIENT", "KILL", "USER", "default"]);
+        let lines = || lines_with(&["INFO", &name, "needs a password"]).len();
+        wait_until("the line about the sentinel", || lines() > 0);
+        // the client asks again each second
+        thread::sleep(Duration::from_millis(1_500));
+        assert_eq!((lines(), warnings()), (1, expected));
+    }
 }
