@@ -1,9 +1,9 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
-//! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, after `CLUSTERDOWN`, and if
-//! too few replicas answer. It asks again, with growing pauses, until it is connected to the primary of each slot. The pause is
-//! never shorter than the first one of [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each
-//! time, because one node may know less than another.
+//! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, after `CLUSTERDOWN` or
+//! `NOPERM`, and if too few replicas answer. It asks again, with growing pauses, until it is connected to the primary of each
+//! slot. The pause is never shorter than the first one of [`Timing::refresh`](crate::Timing). It asks one node at a time, and a
+//! different one each time, because one node may know less than another.
 
 use alloc::vec::Vec;
 

@@ -83,7 +83,7 @@ impl CoreClient {
         if found.map_may_be_old {
             self.cluster.in_trouble.insert(node);
         }
-        if found.map_may_be_old || found.lacks_replicas {
+        if found.map_may_be_old || found.may_have_moved {
             // ask only after the longest pause, because each new map makes all waiters try again
             self.want_slots(now + self.config.timing.refresh.longest);
         }
@@ -132,8 +132,9 @@ struct Found {
     redirects: Vec<(CommandId, Redirect)>,
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
-    /// Too few replicas have a grant. In a cluster, one of them may be the primary by now.
-    lacks_replicas: bool,
+    /// A slot may have another primary, although the node has not said so. Either too few replicas have a grant, and one of them may
+    /// have taken over. Or the user lacks a right on this node, which a node checks before it redirects.
+    may_have_moved: bool,
     /// When `CLUSTER SLOTS` was sent, and its reply, which is empty if it could not be read.
     slots: Option<(Instant, SlotsReply)>,
     /// The node is of no use for a while.
@@ -212,6 +213,7 @@ impl Reader<'_> {
             // the node has lost the address of the other one (`MOVED 5 :0`), or names its own
             let leads_nowhere = line.starts_with(b"MOVED ") || line.starts_with(b"ASK ");
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
+            self.found.may_have_moved |= line.starts_with(b"NOPERM");
             if leads_nowhere {
                 // only an error of the server makes a release try again after a pause
                 let error = if command.operation == Operation::Release || command.release.is_some()
@@ -324,7 +326,7 @@ impl Reader<'_> {
         for (command, answer) in self.deferred.granted.drain(..) {
             let operation = command.operation;
             let answer = if let Some(got) = replication.count(value) {
-                self.found.lacks_replicas |= got < u32::from(replication.replicas);
+                self.found.may_have_moved |= got < u32::from(replication.replicas);
                 replication.judge(answer, got)
             } else {
                 self.found.unexpected(operation)

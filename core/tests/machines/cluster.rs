@@ -1366,6 +1366,17 @@ fn too_few_replicas_make_the_client_ask_for_the_map() {
     assert!(world.asker().is_some());
 }
 
+/// A node checks the rights first, so it never says that the slot has moved to a node where the user has them.
+#[test]
+fn a_missing_right_makes_the_client_ask_for_the_map() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", "-NOPERM No permissions to access a key\r\n");
+    world.to(2_000);
+    assert!(world.asker().is_some());
+}
+
 #[test]
 fn a_handover_is_repeated_when_its_slot_comes_back() {
     let mut world = World::halves();
