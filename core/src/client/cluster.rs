@@ -60,7 +60,9 @@ impl CoreClient {
         let mut config = self.config.cluster.as_ref()?.node.clone();
         config.name = alloc::format!("{endpoint}");
         let node = self.locks.cx.nodes.add(&self.config)?;
-        let link = Link::new(config, Some(endpoint), &self.config);
+        let mut link = Link::new(config, Some(endpoint), &self.config);
+        // this node may replace a primary that has failed while the password changes
+        link.last_accepted = self.links.iter().filter_map(|it| it.last_accepted).max();
         match self.links.get_mut(node.index()) {
             Some(former) => *former = link,
             None => self.links.push(link),

@@ -60,8 +60,8 @@ pub(crate) struct Link {
     pub(crate) next_login: Option<Credentials>,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
     pub(crate) credentials_change: bool,
-    /// The end of the last connection that completed its handshake.
-    last_accepted: Option<Instant>,
+    /// The end of the last connection that completed its handshake. A new node of a cluster inherits it from the others.
+    pub(crate) last_accepted: Option<Instant>,
     /// The deadline of the present attempt to connect, with its handshake.
     pub(crate) connect_ends: Instant,
     /// Whether a silent handshake is probed: the node has worked before, and no probe has ended a handshake since. A server may

@@ -5,8 +5,8 @@ use core::ops::Range;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, Fencing, InspectFor, Keys, LockId, MAX_NODES, Owner,
-    Problem, Replication, Ttl, Wait,
+    AcquireRequest, ClientId, Credentials, Detached, Event, Fencing, InspectFor, Keys, LockId,
+    MAX_NODES, Owner, Problem, Replication, Ttl, Wait,
     event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
@@ -1150,6 +1150,24 @@ fn a_waiter_asks_the_new_primary_at_once() {
     tell(&mut world, 1_200, "a");
     world.client.handle_timeout(world.now);
     assert!(world.sent("a").contains(script::ACQUIRE.sha));
+}
+
+#[test]
+fn a_waiter_outlasts_a_failover_while_the_password_changes() {
+    let mut world = World::halves();
+    world.break_off("b");
+    world.acquire("foo", Wait::Forever);
+    tell(&mut world, 1_200, "c");
+    let conn = world.conn("c");
+    let (username, password) = (None, "old".into());
+    let client = &mut world.client;
+    client.set_credentials(world.now, conn.node(), Credentials { username, password });
+    client.handle_connected(world.now, conn);
+    world.sent("c");
+    world.receive("c", "-WRONGPASS invalid username-password pair\r\n");
+    world.to(1_500);
+    let has_failed = |it: &Event| matches!(it, Event::AcquireFailed(_));
+    assert!(!world.events().iter().any(has_failed));
 }
 
 /// The primary is frozen, so its connection stays open. The renewal is due at 4.3 s.
