@@ -30,6 +30,10 @@ use crate::report::{self, Report};
 
 const CHUNK: usize = 4 * 1024;
 
+/// Why a client that has reached its cluster may not know the primary of each slot.
+pub(crate) const SLOTS_UNKNOWN: &str = "some hash slots have no primary, or the cluster announces no address for a primary, or this \
+     user lacks the right +cluster|slots";
+
 /// If the end of a quarantine moves by more than this, it is a new quarantine.
 const NEW_QUARANTINE: Duration = Duration::from_secs(1);
 
@@ -174,6 +178,13 @@ impl Clients {
     /// Waits up to `patience` until all nodes have confirmed the releases. Returns the nodes that have not, and logs them with
     /// this `warning`.
     pub(crate) async fn close(self, patience: Duration, warning: &str) -> Vec<String> {
+        // without the map of slots, a client follows redirects, but no failover
+        let lacks_map = |client: &Client| {
+            !client.knows_all_slots() && client.nodes().iter().any(|it| it.problem.is_none())
+        };
+        if self.all.iter().any(|(_, client)| lacks_map(client)) {
+            tracing::warn!("{SLOTS_UNKNOWN}");
+        }
         let closing = self.all.iter().map(|(_, client)| client.close(patience));
         let mut unconfirmed = Vec::new();
         for closed in join_all(closing).await {

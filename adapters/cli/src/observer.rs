@@ -15,7 +15,7 @@ use quorlock_tokio::{
 use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
-use crate::client::{AdminConnection, builder, start, within};
+use crate::client::{AdminConnection, SLOTS_UNKNOWN, builder, start, within};
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{Fields, Line, complain, millis, span};
@@ -163,10 +163,7 @@ impl Observer {
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
         let has_timed_out = self.gives_up_at.is_some_and(|at| at <= Instant::now());
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
-            complain(
-                "some hash slots have no primary, or the cluster announces no address for a primary, or this \
-                 user lacks the right +cluster|slots",
-            );
+            complain(SLOTS_UNKNOWN);
         } else if has_timed_out && voting.count() < client.votes_needed() {
             complain("some nodes have not answered: if they are far away, give a longer --wait");
         }

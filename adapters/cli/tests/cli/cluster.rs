@@ -76,9 +76,9 @@ fn whole_cluster(options: Options) -> Server {
     server
 }
 
-/// Locks work for such a user, because the client follows redirects.
+/// Locks work for such a user, because the client follows redirects. But it would miss a failover.
 #[test]
-fn status_and_list_name_the_right_that_they_need() {
+fn a_missing_right_to_read_the_slots_is_named() {
     let server = whole_cluster(Options::new());
     Connection::to(&server).order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
     let ran = outcome(quorlock_on(
@@ -87,6 +87,7 @@ fn status_and_list_name_the_right_that_they_need() {
         &["--cluster", "-n", "job", "true"],
     ));
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
+    assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
     for subcommand in ["status", "list"] {
         let ran = outcome(quorlock_on(subcommand, &[server.url()], &["--cluster"]));
         assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
