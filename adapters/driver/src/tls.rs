@@ -375,7 +375,7 @@ fn explained(error: io::Error) -> io::Error {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
             "its certificate is for another name: set that name as the server name, or use it in \
-             the URL (a cluster must announce it as well)"
+             the URL (a cluster or the sentinels must announce it as well)"
         }
         Error::InvalidMessage(_) => {
             "this port does not speak TLS: use redis:// or redis+sentinel:// for it"
