@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorlock_core::event::LeaseLostCause;
-use quorlock_core::{ConfigError, Keys, KeysError, Problem, RequestError};
+use quorlock_core::{
+    ConfigError, Keys, KeysError, Problem, Quarantine, QuarantineCause, RequestError,
+};
 
 /// Why a client could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -286,20 +288,24 @@ impl Refusal {
             return "the job may be done, but too few nodes have answered in time to know that"
                 .to_owned();
         }
-        let mut quarantines: Vec<Duration> = Vec::new();
+        let mut quarantines = Vec::new();
         for (_, problem) in &self.problems {
             if let Problem::Quarantined(quarantine) = problem {
-                quarantines.push(quarantine.left);
+                quarantines.push(*quarantine);
             }
         }
-        quarantines.sort_unstable();
+        quarantines.sort_unstable_by_key(|it| it.left);
         let willing = self.nodes.saturating_sub(self.problems.len());
         let missing = self.needed.saturating_sub(willing);
         match missing
             .checked_sub(1)
             .and_then(|last| quarantines.get(last))
         {
-            Some(left) => format!(
+            // each new client starts such a quarantine again
+            Some(Quarantine { cause: QuarantineCause::ClockApart(_), .. }) => {
+                "the nodes answer, but too many are in quarantine: set their clocks right, or wait longer".to_owned()
+            }
+            Some(Quarantine { left, .. }) => format!(
                 "the nodes answer, but too many are in quarantine: try again in {left:.1?}, or wait \
                  longer"
             ),
@@ -337,8 +343,6 @@ impl fmt::Display for Refusal {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use quorlock_core::{Quarantine, QuarantineCause};
-
     use super::*;
 
     /// A request for one key on three nodes.
@@ -363,7 +367,12 @@ mod tests {
             let left = Duration::from_secs(seconds);
             Problem::Quarantined(Quarantine { cause, left })
         };
+        let skewed = Problem::Quarantined(Quarantine {
+            cause: QuarantineCause::ClockApart(Duration::from_secs(5)),
+            left: Duration::from_secs(10),
+        });
         for (problems, words) in [
+            (vec![skewed, Problem::Silent], "set their clocks right"),
             (vec![quarantined(9), quarantined(4)], "try again in 4.0s"),
             (vec![quarantined(9), Problem::Silent], "try again in 9.0s"),
             (
