@@ -174,9 +174,9 @@ impl Link {
         }
     }
 
-    /// Call this before a command that may raise a token counter. It sends the [`PADDING`] before the 16th such command, because
-    /// it does not pay for fewer. It repeats that every 256 commands, because the server may have lost the padding. A cluster has
-    /// a set for each slot, and there the plain list saves memory.
+    /// Call this before a command that may raise a counter. Sends [`PADDING`] before the 16th such command, because padding is
+    /// not worth it for fewer. Sends it again every 256 commands, because the server may have lost it. Sends nothing in a
+    /// cluster: each slot has its own set there, and unpadded sets use less memory.
     pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
         self.counted = self.counted.wrapping_add(1);
         let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;

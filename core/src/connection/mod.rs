@@ -1,7 +1,8 @@
-//! One connection to a node: the handshake, then commands and their replies in order. It knows nothing about locks.
+//! One connection to a node: the handshake, then commands and their replies in order. It keeps no state of locks.
 //!
-//! A session carries a tag of any type `T` with each command. It returns the tag with the reply, or when the connection ends.
-//! There is no other way for a tag to leave the queue, so a reply can never belong to the wrong command.
+//! A session carries a tag of any type `T` with each command. It returns the tag with the reply, or from `close`. Tags leave the
+//! queue in order, so a reply can never belong to the wrong command. Call `close` before the next `open`, because `open` drops
+//! the tags that are left.
 
 mod handshake;
 pub(crate) mod health;
@@ -23,8 +24,9 @@ use crate::nodes::server_info::ServerInfo;
 use crate::time::Instant;
 use crate::wire::replication::Replication;
 
-/// Marks the end of the answer to an unsubscribe. If a slot has just left, the server sends the push of `SUNSUBSCRIBE` unasked,
-/// and may then answer with `MOVED` (valkey #1066). No right is needed for `HELLO`, and no other reply is a map.
+/// `HELLO 3`, sent after each unsubscribe so that its reply marks the end of the answer. The push can't mark the end: if a slot
+/// has just moved away, the server sends a `sunsubscribe` push on its own, and may then answer our command with `MOVED` (valkey
+/// #1066). `HELLO` needs no permission, and no other reply is a map.
 const MARKER: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 
 /// Encodes and decodes for one node, on one connection at a time. [`open`](Self::open) starts the next connection.
@@ -41,7 +43,8 @@ pub struct Session<T> {
     /// The first part of a reply that is not complete yet.
     input: BytesMut,
     out: BytesMut,
-    /// How many of the last commands in `queue` are still in `out`.
+    /// How many of the last commands in `queue` were added since the last call of `write`. Earlier commands may still be in `out`
+    /// if the socket was full.
     unwritten: usize,
     /// Whether the socket accepts no more bytes for now.
     is_full: bool,
@@ -309,7 +312,8 @@ impl<T> Session<T> {
         self.is_full = false;
     }
 
-    /// Whether the oldest open command is not written yet.
+    /// Whether the oldest open command was added after the last call of `write`. A command that is stuck behind a full socket
+    /// counts as written.
     #[must_use]
     pub fn is_unwritten(&self) -> bool {
         self.unwritten > 0 && self.unwritten == self.queue.len()
@@ -384,7 +388,8 @@ impl<T> Session<T> {
         self.queue.front().map(|expected| expected.sent)
     }
 
-    /// When the server last answered a command. Messages do not count.
+    /// When the server last sent a reply, or else when the connection was opened. Pushes do not count, not even the one that
+    /// confirms a subscription.
     #[must_use]
     pub const fn answered(&self) -> Instant {
         self.answered

@@ -25,10 +25,11 @@
 //! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not raised,
 //! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
-//! The script does two more things, which are not needed here:
+//! The script does three more things, which plain commands do without:
 //! * It can have a deadline, after which it refuses to run. That is needed only where the client can't end its old connection with
 //!   `CLIENT KILL`. There, the client never sends `SET`.
-//! * It reads the server's clock, by which leases end. Here, the client reads the clock before it sends the commands.
+//! * It reads the server's clock, by which leases end. Here, the client sends `TIME` ahead of the commands.
+//! * It refuses a token that is too far ahead. Here, the client checks that itself.
 
 use alloc::boxed::Box;
 use core::time::Duration;
@@ -253,11 +254,12 @@ impl Acquisition {
             .last_round
             .as_ref()
             .filter(|_| history.immediate_retries > 0);
-        // an immediate retry inherits `began`, from which the lead of its token grows; its validity still counts from its own
-        // start
+        // An immediate retry keeps the `began` of the lost round, because `token_lead` measures from that time. The validity
+        // still starts with the new round.
         let began = retried.map_or(cx.now, |round| round.rivalry.began);
         if !cx.capacity()(group) {
-            // an immediate retry ranks by the arrival of its request, because its first round may have waited for capacity too
+            // Locks get capacity in the order of `rank`. An immediate retry uses the time at which its request arrived, so that
+            // it does not go to the back of the line again.
             let rank = retried.map_or(cx.now, |_| self.received);
             cx.waiting_rounds.wait(self.id.index(), group, rank);
             let gives_up_at = match self.request.wait {
@@ -345,8 +347,9 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// Sends `handover.lua` to the `asked` nodes that still need the release, and returns them. That script can't handle several
-    /// keys or a fair queue. In those cases, sends only the release and returns no nodes; the acquire follows.
+    /// Sends `handover.lua` to the `asked` nodes that still need the release, and returns them. That script handles only one key
+    /// and ignores fair queues. So with several keys, a `successor`, or a single try with fair queues, this sends only the
+    /// release and returns no nodes; the acquire follows. A fair waiter that keeps its own grants does use the script.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -448,9 +451,9 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // `SET` has found another owner, but our `ZADD` may still succeed. If its reply comes after the round, it looks like
-            // a grant, and `former_holder` would conclude that someone has deleted the holder's key. So `former_holder` forgets
-            // this node.
+            // `SET` has found another owner, but our `ZADD` may still succeed. If the `ZADD` reply arrives after the round has
+            // ended, it looks like a grant, and `former_holder` would wrongly conclude that the holder's key was deleted. To
+            // prevent that, make `former_holder` forget this node.
             self.expect_no_release(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
@@ -459,7 +462,8 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // if the node has refused the `TIME` of any lock, it has left `scriptless`: then we ask it by script
+            // A node leaves `scriptless` when it permanently refuses a `TIME`, even that of another lock. Then this success does
+            // not count, and we ask the node by script.
             Ok(is_done) => !is_done || !cx.nodes.scriptless.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
@@ -784,9 +788,9 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // Choose the round that the error describes. A round younger than `stall_after` may have few answers, so use the previous
-        // round. If there is none, use this one, and count its silent nodes as failed only if it has lasted at least twice
-        // `round_took` and at least as long as the request waited for it.
+        // Choose the round that the error describes. If this round is younger than `stall_after`, it may have few answers, so
+        // report the previous round. If there is none, report this one. Its silent nodes then count as failed only if it has
+        // lasted at least twice `round_took`, and at least as long as the request waited before the round began.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);

@@ -26,8 +26,8 @@ pub(super) struct Adoption {
 }
 
 impl Adoption {
-    /// Whether the client must give up after this round: the detached lock is gone on too many nodes, its lease has ended, or the
-    /// client has none of the nodes.
+    /// Whether the client must give up after this round: the detached lock is gone on too many nodes, one lease has passed since
+    /// our request, or the client has none of the nodes.
     pub(super) fn has_no_chance(self, cx: &Context, history: &History, round: &Round) -> bool {
         let gone = history.refusers(round, |it| it.problem == Problem::NothingToAdopt);
         !round.group.suffices_without(gone)
@@ -35,7 +35,8 @@ impl Adoption {
             || self.has_no_node(cx, round, round.may_hold())
     }
 
-    /// Whether no node may have our key, and none is known to have the detached lock.
+    /// Whether this adoption has nothing left: no node may have our key, no node is known to have the detached owner's key, and
+    /// no earlier round of ours is still giving that key back.
     pub(super) fn has_no_node(self, cx: &Context, round: &Round, may_hold: NodeSet) -> bool {
         // A node may have refused because it still has the key of our own earlier round. This round can overtake the release that
         // gives that key back, if the release pauses or follows a redirect.

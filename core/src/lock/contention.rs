@@ -2,8 +2,8 @@
 
 use crate::quorum::Decision;
 
-/// The most rivals that a waiter allows for in its pause. Each lost round makes a waiter's pause longer. Without this limit, the
-/// last winner would have by far the shortest pause, and would win again.
+/// The most rivals that a waiter allows for in its pause. The pause grows each time a message wakes the waiter and it loses the
+/// round. Without this limit, the last winner would have by far the shortest pause, and would win again.
 pub(crate) const MAX_RIVALS: u32 = 8;
 
 /// A message that a lock is free wakes waiters of several clients at once. To keep them apart, each one waits at random, up to

@@ -100,8 +100,9 @@ impl Counters {
         target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
     }
 
-    /// The counter that the next token must pass. `None` unless at least two nodes have counters far ahead of the clocks, and
-    /// every quorum has one of these nodes. A single node may be wrong, so it can raise the result by at most [`longest_lead`].
+    /// The counter that the next token must exceed when counters are far ahead of the clocks. `None` unless at least two nodes
+    /// have such counters, and no quorum is possible without these nodes. One node may be wrong, so this ignores a counter that
+    /// is more than [`longest_lead`] above `needed`.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);

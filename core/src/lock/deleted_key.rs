@@ -105,8 +105,8 @@ impl FormerHolder {
         !self.deleted_on.is_empty() && self.notices_by > now
     }
 
-    /// How much longer the waiter must wait for the former holder, although this round has won. `None` if it need not wait. It
-    /// need not if the grants are a quorum without the nodes in `deleted_on`. A later grant may complete that quorum.
+    /// How much longer a waiter whose round has won must wait for the former holder. `None` if the round has not won, if the wait
+    /// is over, or if a quorum has granted without the nodes in `deleted_on`. A later grant can therefore end the wait.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
         let needs_deleted = round.granted.difference(self.deleted_on).len() < round.group.needed;
         let waits = round.decision() == Decision::Won && needs_deleted && self.notices_by > now;

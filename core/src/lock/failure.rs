@@ -12,8 +12,8 @@ use crate::nodes::problem::Problem;
 use crate::quorum::Group;
 use crate::time::Instant;
 
-/// A node may refuse us because another client's key is there. If the node has lacked replicas within this time, that client
-/// probably does not hold the lock either.
+/// For this long after a node's grant has reached too few replicas, the client assumes that other clients' grants there do too.
+/// Another client's key on that node then probably does not mean that it holds the lock.
 const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 
 impl Acquisition {
@@ -102,7 +102,8 @@ impl Acquisition {
         }
         let without = round.contended.union(round.failed).iter();
         let problem = |node| {
-            // The node may vote again by now. An error of its server explains more than the outage that has followed.
+            // If the node has no problem now, report the problem that it had in the round. Prefer its last error reply, which
+            // says more than the outage that followed.
             let history = self.history();
             let error = history
                 .refusals

@@ -35,8 +35,8 @@ pub(crate) struct History {
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
-    /// late. For an adoption, and after a round has kept its grants, the set also has the nodes that refused without an error.
-    /// The lock waits for them too, because their next refusal may show that it must give up.
+    /// late. In an adoption, or after a round has kept its grants, any answer except an error adds the node: its next refusal may
+    /// show that the lock must give up.
     pub(super) known_alive: NodeSet,
 }
 
@@ -83,15 +83,16 @@ impl History {
             || self.has_lacked_capacity(cx, round)
     }
 
-    /// Whether the round was lost because this client did not send its commands to overloaded nodes. A round starts only if there
-    /// is capacity, but that may be gone when it needs a script. If a node has shown another owner, a new round is probably in
-    /// vain.
+    /// Whether the round was lost only because this client did not send commands to overloaded nodes, and an immediate retry may
+    /// win. A node can become overloaded after the round starts, for example between the `SET` and the script. Returns false if a
+    /// node has reported another owner.
     fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
         let is_overloaded = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let overloaded = self.refusers(round, is_overloaded).union(cx.busy);
         let with_capacity = cx.nodes.granting.difference(overloaded);
         let willing = with_capacity.difference(self.refusers(round, |_| true));
-        // If the nodes with capacity are a quorum, a new round starts at once. Those that have refused would then refuse again.
+        // If the nodes with capacity are a quorum, the retry would start at once. It would lose again if it needs a node that has
+        // just refused.
         let is_in_vain =
             round.group.suffices_with(with_capacity) && !round.group.suffices_with(willing);
         round.held_on().is_empty() && self.is_lost_only_by(round, is_overloaded) && !is_in_vain

@@ -10,11 +10,12 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// A mark that is sent late still lasts this long, or three quarters of the requested time if that is less. Waiting hosts look
-/// for the mark only once a second, or twice in the requested time. If they miss it, they run the job again.
+/// A mark that is sent late still lasts this long, or three quarters of the `span` passed to `finish` if that is less. Other
+/// clients that wait for the job check for the mark only once a second, or twice per `span`. If they miss it, they run the job
+/// again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
-/// How long a caller may need to read a mark back from the nodes.
+/// If too few nodes confirm a mark, the caller can check for it with `inspect`. That may take this long.
 const READ_BACK: Duration = Duration::from_secs(1);
 
 /// The owner to which a release gives the key, and how far the nodes have got with that.
@@ -116,7 +117,8 @@ impl NextOwner {
             }
             AcquireReply::TooFewReplicas { .. } if self.is_mark() => {
                 if released == ReleaseReply::Missing {
-                    // the next attempt finds this mark, and reports it as the key of another owner
+                    // Our key was not there, and the node has set the mark. Record that now: when we resend the release, the node
+                    // will answer `HeldByOther` because of this mark.
                     self.given.insert(node);
                 }
                 HandoverResult::Unreplicated
@@ -160,7 +162,7 @@ impl NextOwner {
         }
     }
 
-    /// The nodes whose replicas have not confirmed the mark. If it is too late for the caller to read the mark back, also the
+    /// The nodes whose replicas have not confirmed the mark. If it is too late for the caller to inspect the mark, also the
     /// `targets` that have not confirmed it themselves.
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now + READ_BACK) {

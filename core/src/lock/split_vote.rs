@@ -57,7 +57,8 @@ impl Rivalry {
         left + now.duration_since(self.began) + SAME_TIME >= lease
     }
 
-    /// Whether the client has competed with a rival for longer than clients near the nodes would.
+    /// Whether this round has met a rival, and the first round since the last pause began at least `SAME_TIME` ago. Clients near
+    /// the nodes settle a split vote sooner.
     fn lasts_long(&self, now: Instant) -> bool {
         !self.rival_nodes.is_empty() && self.began + SAME_TIME <= now
     }
@@ -188,9 +189,9 @@ pub(super) fn late_nodes(
     }
 }
 
-/// Whether a silent node may still be waiting for its replicas. A refusal comes at once, but a grant waits for them, and perhaps
-/// for an earlier `WAIT`. The node may also hang. So the client waits for at most half of the round, and uses the rest to ask
-/// again.
+/// Whether a silent node may still be waiting for its replicas. A node sends a refusal at once, but a grant counts only after
+/// `WAIT` returns, and an earlier `WAIT` may delay that. The node may also hang, so the client waits for at most twice the
+/// replication timeout, and at most half of the round. That leaves time to ask again.
 fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
     cx.config.replication.is_some_and(|it| {
         let half = round.ends.duration_since(round.started) / 2;
@@ -201,7 +202,8 @@ fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
 /// Whether a request waits even for nodes that were late before.
 fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) -> bool {
     if request.adopts.is_some() {
-        // Only the nodes with the detached lock can grant it. But a young key may belong to a second adoption, which waits too.
+        // An adoption needs the slow nodes, because only nodes with the detached owner's key can grant it. But it does not wait
+        // if a node has a young key: that key may belong to another adoption, which is waiting too.
         let held = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
         return held.is_empty() || has_only_old_keys(history, round, request.ttl);
     }

@@ -50,8 +50,9 @@ impl Latches {
         false
     }
 
-    /// Frees the latches of a lock, and ends its wait for them. The latches go to the oldest waiters that can use them. Their
-    /// timers start the rounds, so the release of this lock goes first, and nothing recurses.
+    /// Frees the latches of a lock, and ends its wait for latches. Gives the freed latches to the oldest waiters that can use
+    /// them. It only sets the timers of these waiters and starts no round, so the release of this lock is sent first, and there
+    /// is no recursion.
     pub(super) fn pass(&mut self, locks: &mut Table, cx: &mut Context, id: Id) {
         let found = locks.get(id);
         let Some(keys) = found.keys().filter(|keys| keys.are_several()).cloned() else {
@@ -71,7 +72,8 @@ impl Latches {
         let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
         // A rival needs the nodes that a lost round gives back. If the next waiter took them at once, no client might ever win.
         let pauses = reserves || found.acquisition.is_some_and(Acquisition::has_met_rival);
-        // If requests come faster than they are served, the oldest waiter is always about to give up, and no round would win.
+        // If this lock is nearly out of time, skip the waiters that are too. Otherwise, under overload, the latches would always
+        // go to a waiter that is about to give up, and no round would win.
         let gives_up = found.acquisition.is_some_and(|it| it.is_out_of_time(cx));
         while let Some((since, next, key)) = keys.iter().filter_map(|key| self.next(key)).min() {
             let waiter = locks.get(next).acquisition;

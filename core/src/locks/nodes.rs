@@ -52,9 +52,9 @@ impl Locks {
         if is_new {
             let cx = &mut self.cx;
             let (changed, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
-            // Renew early if the node may lack our keys. A new server may lack them. So may the same server, if it was a replica
-            // meanwhile; that matters only if it is the only node. Skip this in a cluster: there a new primary is another node,
-            // and a restarted one may have old copies of keys that have moved.
+            // Renew early if the node may have lost our keys: its server was restarted or replaced, or it is the only node and
+            // may have been a replica while we were disconnected. Do not do this in a cluster: a new primary there is a different
+            // node, and a restarted node may have stale copies of keys that have moved.
             if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
                 // a renewal repairs the node, or tells the holder that its lock is lost
                 let mut at = now;
@@ -156,7 +156,8 @@ impl Locks {
             Instruction::Acquire(claim)
             | Instruction::HandOver { to: claim, .. }
             | Instruction::Repair(claim) => {
-                // the process often ends right after a mark, and then it can't end its connection to a frozen server
+                // A mark always gets a deadline if the node's clock is known. The process often exits right after it sends a
+                // mark, so it can't use `CLIENT KILL` to stop a frozen server from running the command late.
                 let is_mark = claim.owner == Owner::DONE;
                 let clock = if is_mark {
                     self.cx.nodes.clock(node)

@@ -1,9 +1,10 @@
 //! Subscriptions to messages about released keys.
 //!
-//! A release publishes a message on a channel of its key. If a lock has lost a round, it subscribes on every node and *then tries
-//! again*. This round sees all earlier releases, and messages report the later ones. Both use the same connection, in order, so
-//! no message is lost in between: a message that arrives before the answer of a node is older than that answer. On a new
-//! connection, the client subscribes again, and the lock tries once more.
+//! A release publishes a message on a channel of its key. If a lock has lost a round and can't win without the contended nodes,
+//! it subscribes on every voter that can send messages, and *then tries again*. An adoption does not subscribe. The new round
+//! sees all earlier releases, and messages report the later ones. Both use the same connection, in order, so no message is lost
+//! in between: a message that arrives before the answer of a node is older than that answer. On a new connection, the client
+//! subscribes again, and the lock tries once more.
 //!
 //! Why channels, and not `CLIENT TRACKING`? Both wake a waiter equally fast (48 to 55 µs after the release on Redis 7, 8 and
 //! Valkey 9; with 64 waiters 300 to 340 µs). But tracking ends with its first message, and it also sends one when a holder renews
