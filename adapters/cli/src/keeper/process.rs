@@ -335,7 +335,10 @@ impl Supervision {
     }
 
     fn terminate(&self, spared: &[Pid]) {
-        self.tree.signal_all(Signal::TERM, spared);
+        // the witness would take this signal for one that the whole job has got
+        let witness = self.witness.as_ref().map(Witness::pid);
+        self.tree
+            .signal_all(Signal::TERM, &[spared, witness.as_slice()].concat());
         // a stopped process handles `SIGTERM` only after it continues
         self.tree.signal_all(Signal::CONT, &[]);
     }

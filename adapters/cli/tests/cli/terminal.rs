@@ -205,6 +205,25 @@ fn a_repeated_signal_is_passed_on_each_time() {
     wait_for_death(quorlock);
 }
 
+/// The keeper sends `SIGTERM` to the steps of a script that was killed. The witness must not take that for a signal to the job.
+#[test]
+fn a_signal_is_passed_on_after_the_keeper_has_sent_its_own() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let step =
+        "trap 'echo TERM >> got' TERM; touch got ready; while [ -e ready ]; do sleep 0.01; done";
+    fs::write(shell.marks().path("step"), step).unwrap();
+    // the witness needs some time to start
+    let script = "sh step & until [ -e ready ]; do sleep 0.01; done; sleep 0.3; kill -9 $$";
+    let quorlock = shell.run(&fleet[0], &["--kill-after", "1m"], script);
+    let has_got = |signals| (shell.marks().wait_for("got") == signals).then_some(());
+    wait_until("the first signal", || has_got("TERM\n"));
+    kill_process(quorlock, Signal::TERM).unwrap();
+    wait_until("the second signal", || has_got("TERM\nTERM\n"));
+    fs::remove_file(shell.marks().path("ready")).unwrap();
+    wait_for_death(quorlock);
+}
+
 /// `kill %1` signals the whole job. The keeper may see the end of the script before `quorlock` has told it of the signal.
 #[test]
 fn a_step_gets_the_signal_for_its_job_once() {
