@@ -15,7 +15,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::link::helper;
-use crate::signals::{Signals, unblock};
+use crate::signals::{Signals, blocked_during, unblock};
 
 /// The first argument of a witness.
 pub(super) const ARGUMENT: &str = "__witness";
@@ -79,11 +79,14 @@ impl Witness {
     }
 
     fn ask_and_wait(&mut self, question: u8) -> io::Result<bool> {
+        // as in `ask`, the witness may be stopped
+        let _ = kill_process(self.pid, Signal::CONT);
         self.questions.set_nonblocking(false)?;
         self.questions.set_read_timeout(Some(PATIENCE))?;
         self.questions.write_all(&[question])?;
         let mut answer = [0];
-        match self.questions.read_exact(&mut answer) {
+        // each signal would start the timeout again
+        match blocked_during(|| self.questions.read_exact(&mut answer)) {
             // the machine is busy, and the answer comes later
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.unanswered.push(None),
             answered => answered?,
