@@ -417,7 +417,6 @@ impl Future for Driver {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        this.gathered = false;
         // The waker is stored before the task looks for work, so that no request is missed.
         this.client.inbox.set_waker(Some(cx.waker().clone()));
         this.wake_connections();
@@ -425,7 +424,7 @@ impl Future for Driver {
             this.turns += 1;
             let last = this.turns >= TURNS;
             let sleeps = this.turn(cx, last);
-            if last {
+            if last || sleeps {
                 this.turns = 0;
             }
             if let Some(report) = this.closed {
@@ -433,7 +432,6 @@ impl Future for Driver {
                 return Poll::Ready(());
             }
             if sleeps {
-                this.turns = 0;
                 this.gathered = false;
                 return Poll::Pending;
             }
