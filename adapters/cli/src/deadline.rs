@@ -56,8 +56,9 @@ const MARGIN_MIN: Duration = Duration::from_millis(50);
 /// A long lease gets a margin of 5 %: the keeper of a busy machine may have to wait that long.
 const MARGIN_PART: u32 = 20;
 
-/// The longest time between `SIGTERM` and `SIGKILL`, as a part of the lease, even if `--kill-after` is longer. A renewal is
-/// due after a third of the lease. So the command goes on if the servers are away for 40 % of the lease.
+/// While the lock is held, `SIGTERM` is due at most this part of the lease before `SIGKILL`, even if `--kill-after` is longer. A
+/// renewal is due after a third of the lease. So with a lease of at least a second, the command goes on if the servers are away
+/// for about 40 % of it.
 const GRACE_PART: u32 = 5;
 
 /// The shortest lease for which a command can be ended in time.

@@ -33,14 +33,14 @@ const LEFT_ALONE: [Signal; 13] = [
 /// True until [`Signals`] handles the signals.
 static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
 
-/// Catches all other signals from the start on, and misses none.
+/// Catches all signals except the real-time ones, the ignored ones and [`LEFT_ALONE`], and misses none.
 #[derive(Debug)]
 pub(crate) struct Signals(SignalDelivery<UnixStream, SignalOnly>);
 
 impl Signals {
-    /// Starts to catch signals. A signal that is ignored stays ignored, in this process and in those that it starts. So
-    /// after `nohup quorlock run ..`, the command survives a hangup too. A blocked signal stays blocked. The exception is
-    /// `SIGCHLD`: while it is ignored or blocked, this process does not learn that a child has ended.
+    /// Starts to catch signals. On Linux, an ignored signal stays ignored, in this process and in those that it starts. So after
+    /// `nohup quorlock run ..`, the command survives a hangup too. A blocked signal stays blocked. There are two exceptions. This
+    /// process always catches `SIGCHLD`, to learn that a child has ended. And a child does not inherit an ignored `SIGPIPE`.
     ///
     /// Call this before the process starts a thread. Otherwise that thread may lose a signal.
     ///

@@ -93,7 +93,8 @@ impl Supervisor {
         Poll::Pending
     }
 
-    /// Runs the command, and waits until all its processes have ended.
+    /// Runs the command, and waits until all its processes have ended. With `--background leave`, it waits only for the command,
+    /// unless the keeper has begun to end the processes.
     ///
     /// # Errors
     /// The command can't be started, or the keeper was killed.
@@ -120,7 +121,7 @@ impl Supervisor {
         let terminal = SavedTerminal::read();
         self.keeper.tell(&ToKeeper::Start(job)).await;
         let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
-        // two futures, because the orders for a keeper that does not run may fill its socket
+        // `follow` blocks if the keeper does not run and its socket is full, so `kill_if_late` is a separate future
         let ended = tokio::select! {
             biased;
             ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
@@ -222,8 +223,8 @@ struct SavedTerminal {
 }
 
 impl SavedTerminal {
-    /// `None` if stdin is no terminal, in the background, and in a pipeline. Then the modes may belong to another program, such as
-    /// a pager.
+    /// Returns `None` if stdin is not a terminal, if `quorlock` runs in the background, or if stdout or stderr is a pipe or a
+    /// socket. Then the modes may belong to another program, such as a pager.
     fn read() -> Option<Self> {
         let job = tcgetpgrp(io::stdin()).ok()?;
         let modes = tcgetattr(io::stdin()).ok()?;

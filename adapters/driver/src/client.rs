@@ -25,9 +25,10 @@ const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
-/// When the last clone and the last guard are dropped, the client releases all locks. The drop returns when the releases are
-/// sent; a node that does not read can delay it by at most 50 ms. The client's task then gives slow nodes up to two seconds
-/// to confirm. [`close`](Self::close) waits for them, and returns the nodes that have not confirmed.
+/// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
+/// The drop returns when the releases are sent; a node that does not read can delay it by at most 50 ms. The client's task then
+/// gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have not
+/// confirmed.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
@@ -105,7 +106,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The key is not valid for a lock, or the client is closed.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
     pub async fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         self.inspect_for(owned(key), InspectFor::Holder).await
     }
@@ -140,7 +141,7 @@ impl Client {
     /// [`LockStatus::nodes`] shows an error for that node.
     ///
     /// # Errors
-    /// The key is not valid for a lock, or the client is closed.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
     pub async fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let key = owned(key);
         self.first_connections().await;
@@ -149,10 +150,11 @@ impl Client {
     }
 
     /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has got
-    /// the lock since then keeps it.
+    /// the lock since then keeps it. But all marks have the same owner: if `found` shows a mark, this also removes the mark of a
+    /// later run.
     ///
     /// # Errors
-    /// The key is not valid for a lock, or the client is closed.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
     pub async fn unlock_owners(
         &self,
         key: impl AsRef<[u8]>,

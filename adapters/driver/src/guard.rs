@@ -28,8 +28,8 @@ use crate::shared::{ClientState, Handle};
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
 ///
-/// The drop never waits for an answer. But the process may end right after the last lock of a client, so that drop sends the
-/// release itself. This can block for 5 ms, and for 50 ms more if no [`Client`](crate::Client) is left.
+/// The drop never waits for an answer. If this is the client's last lock, the drop sends the release itself, because the process
+/// may end right afterwards. That can block for 5 ms, and for 50 ms more if the drop also closes the client.
 ///
 /// A guard can outlive its lock, because a lease ends by time. Check [`is_held`](Self::is_held) before each step that needs
 /// the lock, or let [`run`](Self::run) stop the work.
@@ -155,8 +155,8 @@ impl Guard {
         }
     }
 
-    /// The loss that a renewal or the release has shown. The answers to the release came at the time `at`. If that is after the end
-    /// of validity, they prove no loss: the key may have expired after the work.
+    /// Returns the loss that a renewal or the release has shown. The answers to the release came at the time `at`. Answers after
+    /// the end of validity prove no loss, because the key may have expired after the work.
     fn loss_in(&self, report: ReleaseReport, at: quorlock_core::Instant) -> Option<Lost> {
         let valid_until = self.valid_until();
         let (known, in_time) = self.state.read(|it| (it.lost(at), at < it.valid_until));
@@ -477,7 +477,8 @@ impl Release {
         }
     }
 
-    /// The answer of each node, in the order of the configuration. In a cluster, only that of the node that has the key.
+    /// The answer of each node, in the order of the configuration. In a cluster, only that of the node that has the key. If the
+    /// client's task has ended without a result, all nodes are listed as unknown.
     pub fn nodes(&self) -> impl Iterator<Item = (&str, NodeVerdict)> {
         let names = self.names.iter().map(String::as_str);
         let verdicts = (0..)

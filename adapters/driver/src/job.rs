@@ -18,7 +18,8 @@ use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::within;
 
-/// The longest pause between two checks of a job that another host runs.
+/// The longest pause between two checks of a job that another host runs. It also limits the time of one check and, usually, of
+/// the first try for the lock.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long after the end of its job a host tries to read the mark.
@@ -179,9 +180,9 @@ impl Job {
         self
     }
 
-    /// Raises the time limit of [`acquire_within`](Self::acquire_within) to `span` once this host has seen that another host runs
-    /// the job. The limit stays raised even if the nodes fail afterwards. This also works with a `patience` of zero. With
-    /// [`Replication`], the other host must still hold the lock at the end of `patience`.
+    /// Lets [`acquire_within`](Self::acquire_within) wait up to `span` if it sees that another host runs the job, even with a
+    /// `patience` of zero. The longer limit stays if the nodes fail afterwards. With [`Replication`], it applies only if the
+    /// other host still holds the lock at the end of `patience`.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -195,9 +196,9 @@ impl Job {
 
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
-    /// # Errors
-    /// The nodes refuse the lock permanently, or the lock was lost before the work was done. [`AcquireError::MayBeDone`] if
-    /// another host may have done the job, and this host could not check that before the mark expired.
+    /// # Errors The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
+    /// the lock was lost before the work was done. [`AcquireError::MayBeDone`] if another host may have done the job, and this
+    /// host could not check that before the mark expired.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -281,7 +282,8 @@ impl Job {
             }
             let is_contended = matches!(refused, AcquireError::Contended { .. });
             let is_running = match self.replication() {
-                // A key may belong to a round that waits for a missing replica. Only a longer request tells that from a holder.
+                // The key may belong to a round that waits for a missing replica. So it counts as a holder only at the end of
+                // `patience`.
                 Some(_) => is_contended && host.waited() >= patience,
                 None => is_contended || host.has_seen_holder,
             };
@@ -324,8 +326,8 @@ impl Job {
             Err(AcquireError::Contended { .. } | AcquireError::Expired { .. }) => {
                 self.running_at(began)
             }
-            // This host has seen no mark, but other hosts start a scheduled job at about the same time. Even a grant may have taken
-            // longer than their mark has lasted.
+            // This host has seen no mark. But other hosts start a scheduled job at about the same time, and their mark may expire
+            // during our first try, even if that try is granted.
             _ if self.is_scheduled && !self.done_for.is_zero() => Some(Doubt::new(
                 self.marks_end(began, self.done_for),
                 Box::default(),
@@ -389,8 +391,8 @@ impl Job {
     }
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
-    /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again until 10 s after the end
-    /// of the job.
+    /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again while the mark lasts,
+    /// for up to 10 s after `ended`. If `rest` is over when the first look ends, a verified release is enough.
     pub async fn is_marked(&self, release: &Release, ended: Monotonic, rest: Duration) -> bool {
         // without a verified release, the mark may be from a second run, or the replicas may lack it
         if release.verdict != Verdict::Verified {
@@ -428,8 +430,9 @@ impl Job {
         self.within(PATIENCE, status).await?.ok()
     }
 
-    /// Reads the nodes. If the mark has reached only some of them, this waits for the slowest node, which may be frozen. So the host
-    /// looks again meanwhile. A later look counts only if it shows that the job is done: it may have missed marks that have expired.
+    /// Reads the mark from the nodes. If only some nodes have it, that read waits for the slowest node, which may be frozen. So
+    /// this starts further reads meanwhile. It uses a later read only if that shows that the job is done, because marks may have
+    /// expired before it.
     async fn look_for_mark(&self) -> Option<LockStatus> {
         let runtime = &self.request.handle.state.runtime;
         // both are boxed, to keep the future of a job small

@@ -138,7 +138,7 @@ impl LockProgress {
         self.ended.get_or_insert(cause);
     }
 
-    /// Why the lock has ended at `now`, if it has. A refusal does not count.
+    /// Returns why the lock has ended by `now`, if it has. A request that the nodes have refused does not count as ended.
     pub(crate) fn lost(&self, now: Instant) -> Option<LostCause> {
         let expired = (self.valid_until <= now).then_some(LostCause::Expired);
         self.ended.or(expired)

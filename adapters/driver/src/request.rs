@@ -74,7 +74,7 @@ impl Request {
         self
     }
 
-    /// Asks every node once. This takes at most half of the lease, and at most
+    /// Tries the lock without waiting for another owner. This takes at most half of the lease, and at most
     /// [`Timing::round_timeout`](quorlock_core::Timing::round_timeout), even if the nodes are busy with other locks.
     ///
     /// # Errors

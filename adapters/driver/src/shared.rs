@@ -50,7 +50,7 @@ pub(crate) struct ClientChanges {
     pub(crate) closed: Option<Closed>,
 }
 
-/// Clients, guards and pending acquisitions share this. Dropping the last one closes the client.
+/// Clients, guards and requests share this. Dropping the last one closes the client.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) state: Arc<ClientState>,
@@ -112,10 +112,11 @@ pub(crate) struct Shared {
     inspected: u64,
     /// Empty; kept to reuse its memory for the inbox.
     submissions: Vec<Submission>,
-    /// The task runs at this time even if nothing wakes it. `None` if that is more than a second away, and then a caller wakes it.
-    /// So a suspend of the machine delays a request by a second at most.
+    /// When the task's timer wakes it at the latest. `None` if that is more than a second away; then each caller wakes the task.
+    /// Timers may stop during a suspend, so this limit keeps a request from waiting for more than a second.
     pub(crate) runs_at: Option<Instant>,
-    /// The next request will probably come alone, because the last results were for few callers. That request clears this.
+    /// The task's last results were for few callers. So the next caller writes its request to the nodes itself, and clears this
+    /// flag.
     pub(crate) is_quiet: bool,
     /// The client's task has ended.
     pub(crate) ended: bool,
@@ -278,7 +279,8 @@ impl ClientState {
             if is_new_loss {
                 self.inbox.wake(wakers);
             }
-            // `close` tells the waiting callers, so they may get here before the task has the report of the core
+            // the lock has left the table, so no event of the core reports its end; this includes a request that `close` has just
+            // ended
             if is_open && state.read(|it| it.was_granted() || it.ended == Some(LostCause::Closed)) {
                 shared.report_end(state, wakers);
             }
@@ -486,7 +488,8 @@ impl Shared {
         } else {
             self.locks.get(&lock).map(Arc::clone)
         }?;
-        // The holder has seen the end of validity before this renewal. It may keep its guard while it waits for the lock again.
+        // The holder already knows that the lock has expired, so the core must stop renewing it. Otherwise a holder that keeps
+        // its guard and asks for the lock again would wait for itself.
         let is_expired = |it: &LockProgress| it.ended == Some(LostCause::Expired);
         if matches!(event, Event::Extended(_)) && state.read(is_expired) {
             self.core.expire(now, lock);

@@ -72,7 +72,8 @@ pub(crate) struct Driver {
     timer_thread: Option<TimerThread>,
     /// When the core wants to be called again.
     deadline: Option<Instant>,
-    /// Whether a lock is being acquired. Without one, a late timer does no harm, and lets renewals share their writes.
+    /// Whether a lock is being acquired. Only then does the task use the timer thread. At other times, a late timer does no harm,
+    /// and lets several renewals share one write.
     is_acquiring: bool,
     /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
     /// before this time can be read now.
@@ -85,7 +86,8 @@ pub(crate) struct Driver {
     closed: Option<Closed>,
     /// Empty between two turns; kept to reuse its memory.
     effects: Effects,
-    /// Whether other tasks have run since the last turn. Those that were just woken may have made new requests.
+    /// The task has yielded to other tasks, or is about to because it has woken callers. So the next poll need not yield again to
+    /// gather requests.
     gathered: bool,
     /// The last results were for few callers, so there are no requests to gather.
     is_quiet: bool,
@@ -220,8 +222,8 @@ impl Driver {
             }
         }
         let read = connections.iter().all(Transport::is_read);
-        // While the core has events or commands, it names `now` as its timeout. Then the deadline of the last turn must count.
-        // A turn that has left events has no new deadline. The old one says nothing about replies that have arrived since.
+        // While the core has events or commands, `poll_timeout` returns `now`, which hides the real timeout. So also use the
+        // deadline of the last turn, unless that turn has left events: then the deadline is out of date.
         let deadline = self.deadline.filter(|_| self.behind_since.is_none());
         let is_looked_at = |at| deadline.map_or(at, |it| it.min(at)) <= self.looked_at;
         // Timeouts must also count if a node sends without end.

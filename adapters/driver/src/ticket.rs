@@ -27,7 +27,7 @@ pub struct Ticket {
     key: Bytes,
     detached: Detached,
     ttl: Duration,
-    /// The end of the lease, in milliseconds since 1970.
+    /// The end of validity, in milliseconds since 1970.
     ends: u64,
 }
 

@@ -12,10 +12,10 @@
 //!      └──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So after its first refusal, the caller
-//! keeps its granted locks and waits a short time for each later part, in the order of the parts. It only tries the parts before
-//! one that it holds, and starts over with the first part if they are refused. So if two callers have taken each other's lock,
-//! the one with the earlier part goes on.
+//! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So once the caller has got the part
+//! that it waited for, it keeps that part and waits a short time for each later part, one after the other. It asks for the
+//! earlier parts with a single try. If one of those is refused, it releases all parts and waits for the first part. So if two
+//! callers have taken each other's lock, the one with the earlier part goes on.
 //!
 //! This can't deadlock, even if callers order their parts differently: a caller holds nothing while it waits, or only for a short
 //! time. (Of the four conditions in Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed
@@ -25,8 +25,9 @@
 //! time before it waits. The pause can double after every further refusal, as for senders on an Ethernet. A caller may still lose
 //! many times, until its deadline.
 //!
-//! If a single try gets no answer within `patience`, the patience doubles: otherwise two slow parts would never be granted
-//! together. A caller that waits can't tell a slow part from a busy one, so every fifth round is still a single try.
+//! In the first round and in every fifth round after it, the caller tries all missing parts once and waits for none. If such a
+//! round gets no answer in time, `patience` doubles: otherwise two slow parts would never be granted together. The other rounds
+//! can't tell a slow part from a busy one.
 //!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.

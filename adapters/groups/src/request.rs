@@ -15,7 +15,7 @@ use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
 
-/// How long granted parts are held while another part is not granted. If no node answers at all, a round takes longer.
+/// The initial patience of [`AllOrNothing`]: how long the first try holds granted parts while another part has no answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Starts a request for one lock on all of `keys`, which may be in different hash slots of a Redis Cluster. The keys of a slot

@@ -31,8 +31,8 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 /// A waiter aims to try all permits in this time. Its pause stays between [`SHORTEST_PAUSE`] and [`PAUSE`].
 const SWEEP: Duration = Duration::from_secs(5);
 
-/// With `Duration::ZERO`, a silent shard holds up the tries on other shards for this long. A shorter time would often take two
-/// permits for a moment, and another caller would be refused.
+/// With a patience of zero, a caller waits this long for a try before it also tries a permit on other nodes. With a shorter time,
+/// it would often hold two permits for a moment, and another caller would be refused.
 const TRY: Duration = Duration::from_secs(1);
 
 /// After this time, a caller doubles the number of permits that it waits for. Each further step takes twice as long.
@@ -71,8 +71,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// than eight permits, a caller also joins the other queues, one at a time for 4 s each. That matters if only one permit ever becomes
 /// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
 ///
-/// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that is
-/// put aside, or whose thread is blocked, may get up to nine permits, and the client renews them all.
+/// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that
+/// is put aside, or whose thread is blocked, may get up to ten permits, and more with several shards. The client renews them all.
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a
@@ -139,11 +139,10 @@ impl Semaphore {
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
     /// trip, so a short `patience` may end before all permits were tried.
     ///
-    /// # Errors
-    /// The error of a permit that another caller holds, or else of the permit that was refused last. A permit that is refused
-    /// permanently only counts if all are. If the last error is [`AcquireError::Deadline`], an earlier
-    /// [`AcquireError::Unreachable`] replaces it. Unless `patience` is zero, a permit counts only if the caller has waited in its
-    /// queue.
+    /// # Errors [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
+    /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
+    /// permits that the caller has waited for count, and an earlier [`AcquireError::Unreachable`] replaces a last error of
+    /// `Deadline` or `TooManyLocks`.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -168,8 +167,8 @@ impl Semaphore {
             return first_free(&permits).await;
         }
         let place = self.queue.join();
-        // The search would take a second permit for a moment, even if the first one is free. So try that one first, if there is
-        // time to spare. A slow try is cancelled, because it would block the requests below.
+        // The search runs beside the wait for the first permit, so the caller could get two permits for a moment. To avoid that,
+        // try the first permit alone if there is time. Cancel a slow try, because the request below would queue behind it.
         if patience >= 10 * PAUSE
             && place.at_front().now_or_never().is_some()
             && let Some((_, Ok(guard))) = Tries::new(&permits).next(&permits, PAUSE).await
@@ -238,8 +237,8 @@ impl Semaphore {
     }
 }
 
-/// Waits for one permit. Tries again after a temporary error. A full client refuses a new caller, but a caller that `is_waiting`
-/// for other permits asks again.
+/// Waits for one permit, and asks again after a temporary error. `TooManyLocks` counts as temporary only if the caller
+/// `is_waiting` for other permits.
 async fn wait_for(
     permit: Request,
     left: impl Fn() -> Duration,

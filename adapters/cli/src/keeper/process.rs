@@ -23,7 +23,7 @@ use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::LeftRunning;
 use crate::signals::{Signals, block_uncaught, blocked_during, unblock};
 
-/// Processes that end this soon after the command are not reported.
+/// With `--background wait`, the keeper does not report processes that end this soon after the command.
 const SOON: Duration = Duration::from_millis(500);
 
 /// How long a service manager may take to signal all processes of a service.
@@ -74,8 +74,8 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     };
     // A signal to all processes may end `quorlock`, but not the command. So the keeper must survive it too.
     block_uncaught()?;
-    // The starter may have missed the signals that have come until now, so the keeper must pass them on. It clears them before
-    // the command runs. Otherwise the command could get a signal twice.
+    // Forget the signals that the keeper has got so far: the starter may have missed them, so the keeper must pass them on when
+    // `quorlock` reports them. Do this before the command runs, or the command could get a signal twice.
     signals.take().for_each(drop);
     // A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
     let _ = setpriority_process(None, -10);
@@ -112,8 +112,8 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
 
 /// Starts the starter, and then the witness. So the witness knows no signal that the starter has missed.
 ///
-/// The witness must not start before the lock is granted. With it, the kernel does not take the job as orphaned, so it would not
-/// end a suspended waiter whose shell is gone.
+/// The witness must not start before the lock is granted. Its parent is in another group of the session, so the job would not
+/// count as orphaned. Then the kernel would not end a stopped `quorlock` that still waits for the lock after its shell is gone.
 fn start_children(
     job: &Assignment,
     terminal_job: Option<Pid>,

@@ -63,7 +63,7 @@ impl Witness {
         &self.questions
     }
 
-    /// Asks whether the job has received this signal since the last question.
+    /// Asks whether the job has received this signal since the last question about the same signal.
     pub(super) fn ask(&mut self, signal: Signal) {
         // Ctrl-Z has stopped the witness too, and the user may have continued only the command
         let _ = kill_process(self.pid, Signal::CONT);
