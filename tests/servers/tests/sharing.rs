@@ -11,7 +11,7 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use futures_lite::future::block_on;
 use quorlock_driver::{
@@ -183,6 +183,16 @@ fn an_adoption_reaches_a_node_that_connects_late() {
     let (worker, _proxy) = client_with_a_far_node(&fleet, 20);
     let adopted = block_on(worker.adopt(&holder.detach().unwrap())).unwrap();
     wait_for_all_nodes(&fleet, &adopted);
+}
+
+#[test]
+fn a_ticket_says_when_its_lock_ends() {
+    let fleet = Fleet::start(1);
+    let lease = Duration::from_secs(8);
+    let holder = block_on(client(&fleet).lock("job").ttl(lease).acquire()).unwrap();
+    let ticket: Ticket = holder.detach().unwrap().to_string().parse().unwrap();
+    let left = ticket.ends().duration_since(SystemTime::now()).unwrap();
+    assert!(lease / 2 < left && left < lease, "{left:?}");
 }
 
 /// Three nodes, and a ticket whose key is missing on the first one. So a worker needs both of the others.
