@@ -491,8 +491,12 @@ impl Context {
     /// A node of a cluster has redirected a release.
     pub(crate) fn redirect_release(&mut self, node: NodeId, id: Id, to: RedirectTarget) {
         let (release, connected) = (self.releases.get_mut(id), self.nodes.connected);
-        if release.is_some_and(|release| release.redirect(self.now, node, to, connected)) {
-            self.send_release(id, connected, false);
+        if let Some(release) = release
+            && release.redirect(self.now, node, to, connected)
+        {
+            // the release of a mark is never repeated, not even after `NOSCRIPT`
+            let full_text = release.owner == Owner::DONE;
+            self.send_release(id, connected, full_text);
         }
         self.settle_release(id);
     }

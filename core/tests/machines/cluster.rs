@@ -942,6 +942,16 @@ fn a_primary_stays_if_another_node_has_no_address_for_it() {
     assert_eq!(world.client.voters(b"foo"), Some(b.into()));
 }
 
+/// The release of a mark is never repeated, so it would be lost after `NOSCRIPT`.
+#[test]
+fn the_release_of_a_mark_takes_its_script_along_to_another_node() {
+    let mut world = World::halves();
+    world.client.unlock(world.now, "foo", Owner::DONE).unwrap();
+    world.sent("b");
+    world.receive("b", &World::ask("a"));
+    assert!(world.sent("a").contains("\r\nEVAL\r\n"));
+}
+
 /// By the time that the other node is connected, the job may have run again.
 #[test]
 fn the_release_of_a_mark_does_not_wait_for_a_new_node() {
