@@ -177,9 +177,11 @@ pub(super) fn late_nodes(
     // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
     let lasts_long = round.rivalry.lasts_long(cx.now)
         && !round.is_freed(cx.nodes.late_at(cx.now).union(round.failed));
+    // no other client needs the nodes that an adoption has, so it may wait for the whole round
+    let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
     if protects_holder
         || may_wait_for_replicas(cx, round)
-        || is_alone && is_early && needs_slow_nodes(request, history, round)
+        || is_alone && has_time && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
     } else if may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {

@@ -212,6 +212,14 @@ fn a_single_try_with_a_ticket_waits_for_a_slow_node() {
     let _adopted = block_on(worker.lock("job").ticket(&ticket).try_acquire()).unwrap();
 }
 
+/// The node counts as stalled before it answers. A worker that gave up on it would do so in each round.
+#[test]
+fn a_worker_waits_for_a_very_slow_node_that_has_the_ticket() {
+    let (fleet, ticket) = ticket_without_first_node();
+    let (worker, _proxy) = client_with_a_far_node(&fleet, 600);
+    let _adopted = block_on(worker.adopt(&ticket)).unwrap();
+}
+
 #[test]
 fn a_single_try_with_a_ticket_does_not_wait_long_for_a_frozen_node() {
     let (fleet, ticket) = ticket_without_first_node();
