@@ -44,7 +44,7 @@ impl Ticket {
         self.ttl
     }
 
-    /// When the lock ends if no process takes it over, by the clock of the machine that has detached it.
+    /// When the lock ends if no process tries to take it over, by the clock of the machine that has detached it.
     #[must_use]
     pub fn ends(&self) -> SystemTime {
         let ends = UNIX_EPOCH.checked_add(Duration::from_millis(self.ends));
@@ -157,10 +157,9 @@ impl Client {
     /// If you drop this future or close the client just after the nodes have granted the lock, the lock is released. Then the ticket
     /// is used up, although you got no guard.
     ///
-    /// # Errors
-    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. If two calls compete for one ticket and both
-    /// lose a connection, both may get this error. After other errors the ticket may be valid, so the message can be delivered
-    /// again.
+    /// # Errors [`AcquireError::Contended`] if the ticket was used or the lease has ended. It also comes while another call
+    /// adopts the ticket; if that call is dropped or loses a connection, neither may get the lock. So the error does not show
+    /// that the work is done. After other errors the ticket may be valid, so the message can be delivered again.
     pub async fn adopt(&self, ticket: &Ticket) -> Result<Guard, AcquireError> {
         self.lock(&ticket.key)
             .ticket(ticket)
