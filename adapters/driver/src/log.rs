@@ -53,9 +53,9 @@ pub(crate) fn loss(keys: &Keys, cause: LostCause) {
 /// A sentinel has begun to fail while the client is connected to the primary.
 pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
     guarded(|| {
-        info!(%error, "a sentinel can't be asked");
+        info!(%error, "a sentinel can't be used");
         if was_last {
-            warn!(%error, "no sentinel can be asked, so the client would miss a failover");
+            warn!(%error, "no sentinel can be used, so the client would miss a failover");
         }
     });
 }

@@ -225,12 +225,13 @@ impl NewestPrimary {
         Ok(named)
     }
 
-    /// Notes the primary that the client has chosen, unless its epoch is lower.
+    /// Notes the primary that the client has chosen, unless its epoch is lower. A primary without an epoch gets the former one.
     fn choose(&self, chosen: &NamedPrimary) {
         if let Some((newest, _)) = &mut *locked(&self.answer)
-            && chosen.epoch >= newest.epoch
+            && (chosen.epoch.is_none() || chosen.epoch >= newest.epoch)
         {
-            newest.clone_from(chosen);
+            newest.endpoint.clone_from(&chosen.endpoint);
+            newest.epoch = chosen.epoch.or(newest.epoch);
         }
     }
 
@@ -327,7 +328,7 @@ impl Sentinels {
             let named = primaries(&said);
             if let Some((_, best)) = best(&named)
                 && newest.endpoint().is_some_and(|it| it != best.endpoint)
-                && 2 * rank(best, &named).1 <= count
+                && 2 * rank(best, &named).votes <= count
             {
                 let end = *locked(&newest.doubt_ends).get_or_insert(runtime.now() + PATIENCE);
                 return alarm.poll(cx, runtime, deadline.map_or(end, |it| it.max(end)));
@@ -352,12 +353,21 @@ fn best(named: &BTreeMap<usize, NamedPrimary>) -> Option<(&usize, &NamedPrimary)
     named.iter().min_by_key(|(_, it)| Reverse(rank(it, named)))
 }
 
-/// The epoch of a primary, and how many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can
-/// leave a sentinel with the new epoch and the old primary.
-///
+/// How much the sentinels speak for a primary. The fields count in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The epoch of the primary, if those of all named primaries are known.
+    epoch: Option<u64>,
+    /// How many sentinels name it. The epoch alone is not enough: `SENTINEL RESET` during a failover can leave a sentinel with the
+    /// new epoch and the old primary.
+    votes: usize,
+    /// The epoch, even if that of another primary is not known.
+    own_epoch: Option<u64>,
+}
+
 /// The user may lack the right to read the epoch on some sentinels. Such an answer gets the epoch of the other answers with the same
-/// address. If there is none, the epochs can't be compared, and only the votes count.
-fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> (Option<u64>, usize) {
+/// address.
+fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> Rank {
     let epoch_of = |answer: &NamedPrimary| {
         let same = named.values().filter(|it| it.endpoint == answer.endpoint);
         answer
@@ -368,7 +378,11 @@ fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> (Optio
     let epoch = |answer: &NamedPrimary| epoch_of(answer).filter(|_| are_known);
     let agrees =
         |it: &&NamedPrimary| it.endpoint == primary.endpoint && epoch(it) == epoch(primary);
-    (epoch(primary), named.values().filter(agrees).count())
+    Rank {
+        epoch: epoch(primary),
+        votes: named.values().filter(agrees).count(),
+        own_epoch: epoch_of(primary),
+    }
 }
 
 /// How long the client waits for the other sentinels after these answers. `None` if no sentinel has named a primary.

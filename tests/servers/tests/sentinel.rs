@@ -168,21 +168,27 @@ fn the_majority_decides_between_primaries_of_one_epoch() {
     assert_eq!(lost.unwrap_err().cause, LostCause::KeyMissing);
 }
 
-/// Only the first `with_epoch` sentinels let the client read their epoch. The votes decide, unless both epochs are known.
+/// A sentinel with `None` does not let the client read its epoch. The client rejects a stale epoch that arrives after a fresh one, so
+/// each case runs several times.
 #[test]
 fn sentinels_without_an_epoch_have_a_vote() {
     let _turn = turn::take();
     let plain = Options::new();
     let [old, new] = [(); 2].map(|()| Server::start(&plain));
-    let (stale, fresh) = ((&old, 1), (&new, 2));
-    for (with_epoch, named) in [(1, [stale, fresh, fresh]), (2, [stale, fresh, stale])] {
-        let sentinels = named.map(|(primary, epoch)| sentinel_of(primary, epoch, &plain));
-        for sentinel in sentinels.iter().skip(with_epoch) {
-            Connection::to(sentinel).order(&["ACL", "SETUSER", "default", "-sentinel|master"]);
-        }
+    for named in [
+        [(&old, Some(1)), (&new, None), (&new, None)],
+        [(&old, None), (&new, Some(2)), (&old, Some(1))],
+    ] {
+        let sentinels = named.map(|(primary, epoch)| {
+            let rights = epoch.map_or("-sentinel|master", |_| "");
+            let user = format!("user default on nopass ~* &* +@all {rights}");
+            sentinel_of(primary, epoch.unwrap_or(0), &plain.clone().with_line(user))
+        });
         let [first, second, third] = sentinels.each_ref().map(Server::address);
         let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
-        smol::block_on(lock_on(&client_of(&url), &new));
+        for _ in 0..20 {
+            smol::block_on(lock_on(&client_of(&url), &new));
+        }
     }
 }
 
@@ -246,7 +252,12 @@ fn a_client_remembers_the_highest_epoch() {
 fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
     let _turn = turn::take();
     let (all, no_epoch) = ("", "-sentinel|master");
-    for rights in [[all, all], [no_epoch, no_epoch], [no_epoch, all]] {
+    for rights in [
+        [all, all],
+        [no_epoch, no_epoch],
+        [no_epoch, all],
+        [all, no_epoch],
+    ] {
         let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
         let [stale, fresh] = [(&old, rights[0]), (&new, rights[1])].map(|(primary, rights)| {
             let user = format!("user default on nopass ~* &* +@all {rights}");
