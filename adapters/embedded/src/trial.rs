@@ -42,7 +42,7 @@ pub enum Mistake {
     /// The loop has ended without acquiring the lock.
     #[error("the loop has ended without acquiring the lock {0:?}")]
     NoLock(String),
-    /// The loop has not asked all nodes for the lock.
+    /// A node did not have the lock a second after the first one had got it.
     #[error(
         "one of three nodes never got the lock: give the client all nodes, and connect to each of them"
     )]
@@ -143,10 +143,15 @@ struct Seen {
 
 impl Seen {
     /// Checks that the lock was on the nodes for as long as it was held. If it was gone earlier, that is the mistake `early`,
-    /// which also explains an error of the loop.
+    /// unless the loop has failed for a reason of its own.
     fn check(self, hold: Duration, early: fn(Duration) -> Mistake) -> Result<(), Mistake> {
         if self.held + SHORT < hold {
-            return Err(early(hold.saturating_sub(self.held)));
+            let mistake = early(hold.saturating_sub(self.held));
+            let Err(error) = self.ended else {
+                return Err(mistake);
+            };
+            let both = format!("{error}. If it has lost its lock, then {mistake}");
+            return Err(io::Error::new(error.kind(), both).into());
         }
         self.ended?;
         if self.held > hold + SLACK {

@@ -364,8 +364,10 @@ fn a_loop_that_fails_because_it_has_lost_its_lock_is_told_the_reason() {
         }
         Ok(())
     };
-    let mistake = try_with(all_nodes, oversleep).unwrap_err();
-    assert!(matches!(mistake, Mistake::NotRenewed(_)), "{mistake}");
+    let mistake = try_with(all_nodes, oversleep).unwrap_err().to_string();
+    for words in ["has failed: lost.", "call `handle_timeout`"] {
+        assert!(mistake.contains(words), "{mistake}");
+    }
 }
 
 #[test]
