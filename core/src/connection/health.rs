@@ -23,6 +23,11 @@ use crate::wire::reply::Answer;
 /// connections at nearly the same time.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
+/// How many silent handshakes in a row a probe may end. During a failover, a proxy may send more than one connection to the dead
+/// server. The limit is for servers that answer the probe at once and the handshake slowly, for example because they check the
+/// password elsewhere.
+const HANDSHAKE_PROBES: u8 = 2;
+
 /// Why the client ends a connection after a probe.
 const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on another connection";
 
@@ -64,9 +69,8 @@ pub(crate) struct Link {
     pub(crate) last_accepted: Option<Instant>,
     /// The deadline of the present attempt to connect, with its handshake.
     pub(crate) connect_ends: Instant,
-    /// Whether a silent handshake is probed: the node has worked before, and no probe has ended a handshake since. A server may
-    /// answer the probe at once and the handshake slowly, for example if it checks the password elsewhere.
-    probes_handshake: bool,
+    /// How many more silent handshakes a probe may end; see [`HANDSHAKE_PROBES`]. Zero if the node has never worked.
+    handshake_probes: u8,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
@@ -159,7 +163,7 @@ impl Link {
             credentials_change: false,
             last_accepted: None,
             connect_ends: Instant::NEVER,
-            probes_handshake: false,
+            handshake_probes: 0,
             timeout_reason: None,
             failures: 0,
             ready_since: Instant::NEVER,
@@ -216,7 +220,7 @@ impl Link {
             self.failures = 0;
         }
         if self.phase == LinkPhase::Handshake && self.probed.is_some() {
-            self.probes_handshake = false;
+            self.handshake_probes = self.handshake_probes.saturating_sub(1);
         }
         self.phase = LinkPhase::Waiting;
         self.probed = None;
@@ -234,7 +238,7 @@ impl Link {
     pub(crate) fn succeed(&mut self, now: Instant) {
         if self.phase == LinkPhase::Handshake {
             self.ready_since = now;
-            self.probes_handshake = true;
+            self.handshake_probes = HANDSHAKE_PROBES;
         }
         self.phase = LinkPhase::Ready;
     }
@@ -267,7 +271,7 @@ impl Link {
     /// When to check a handshake that is open at `now`. A proxy may accept a connection and never serve it. If the node has worked
     /// before, leases may depend on it, so the client probes it before the deadline.
     pub(crate) fn check_handshake_at(&self, now: Instant, timing: &Timing) -> Instant {
-        if self.probes_handshake {
+        if self.handshake_probes > 0 {
             self.connect_ends.min(now + timing.stall_after)
         } else {
             self.connect_ends

@@ -452,14 +452,30 @@ fn a_silent_handshake_with_a_known_node_is_probed() {
             wire.asked() == Some(Output::Disconnect(wire.conn))
         });
         assert_eq!(ended, Some(ends));
-        // the server may be slow only in handshakes, so a probe ends at most one in a row
+        // the next handshake is probed too
         wire.to(at(7_000));
         wire.connect();
         wire.to(at(8_000));
-        assert_eq!(
-            wire.asked(),
-            (!is_probed).then_some(Output::Probe(wire.conn))
-        );
+        assert_eq!(wire.asked(), Some(Output::Probe(wire.conn)));
+    }
+}
+
+/// A proxy may send two connections to a dead server. But the server may also be slow only in handshakes.
+#[test]
+fn a_probe_ends_at_most_two_handshakes_in_a_row() {
+    let mut wire = Wire::ready(config(1));
+    wire.break_off("reset");
+    for (start, is_probed) in [(1_000, true), (4_000, true), (7_000, false)] {
+        wire.to(at(start));
+        wire.connect();
+        wire.sent();
+        wire.to(at(start + 1_000));
+        assert_eq!(wire.asked(), is_probed.then_some(Output::Probe(wire.conn)));
+        if is_probed {
+            wire.client.handle_probed(wire.now, wire.conn);
+            wire.to(at(start + 1_200));
+            assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        }
     }
 }
 
