@@ -335,6 +335,10 @@ fn speaks_resp2_only(error: &ServerError, config: &NodeConfig) -> bool {
     if text.starts_with("NOAUTH") && config.credentials.is_some() {
         return true;
     }
+    // this answers the line that HAProxy puts first with `send-proxy`, and not `HELLO`
+    if text.contains("PROXY") {
+        return false;
+    }
     let unknown =
         text.starts_with("ERR unknown command") || text.starts_with("ERR Unknown command");
     unknown || text.starts_with("NOPROTO") || text.starts_with("NOPERM")

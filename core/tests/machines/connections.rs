@@ -207,6 +207,15 @@ fn another_error_to_hello_is_final() {
     );
 }
 
+/// Otherwise each later reply would be taken for that of the next command.
+#[test]
+fn an_error_about_the_proxy_protocol_is_no_answer_to_hello() {
+    let mut wire = greeting(config(1));
+    wire.receive("-ERR unknown command 'PROXY', with args beginning with: 'TCP4' '10.0.0.1'\r\n");
+    let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
+    assert!(problem.contains("'PROXY'"), "{problem}");
+}
+
 #[test]
 fn every_way_to_say_that_hello_is_not_known() {
     for text in [
