@@ -353,8 +353,8 @@ impl<T> Session<T> {
             return reason.into();
         }
         alloc::format!(
-            "the server hung up without an answer ({reason}). Ports with TLS do so: write rediss:// \
-             or rediss+sentinel:// in the URL. So do proxies such as twemproxy: connect to Redis or Valkey directly"
+            "the server hung up without an answer ({reason}). If that port uses TLS, write rediss:// or rediss+sentinel:// in the \
+             URL. If it is a proxy, its server may be down or full, or it may not pass on all commands, like twemproxy"
         )
         .into()
     }
