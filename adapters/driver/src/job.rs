@@ -196,7 +196,8 @@ impl Job {
 
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
-    /// # Errors The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
+    /// # Errors
+    /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
     /// the lock was lost before the work was done. [`AcquireError::MayBeDone`] if another host may have done the job, and this
     /// host could not check that before the mark expired.
     pub async fn run<T, E>(

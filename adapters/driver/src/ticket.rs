@@ -157,7 +157,8 @@ impl Client {
     /// If you drop this future or close the client just after the nodes have granted the lock, the lock is released. Then the ticket
     /// is used up, although you got no guard.
     ///
-    /// # Errors [`AcquireError::Contended`] if the ticket was used or the lease has ended. It also comes while another call
+    /// # Errors
+    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. It also comes while another call
     /// adopts the ticket; if that call is dropped or loses a connection, neither may get the lock. So the error does not show
     /// that the work is done. After other errors the ticket may be valid, so the message can be delivered again.
     pub async fn adopt(&self, ticket: &Ticket) -> Result<Guard, AcquireError> {

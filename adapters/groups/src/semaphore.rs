@@ -139,7 +139,8 @@ impl Semaphore {
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
     /// trip, so a short `patience` may end before all permits were tried.
     ///
-    /// # Errors [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
+    /// # Errors
+    /// [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
     /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
     /// permits that the caller has waited for count, and an earlier [`AcquireError::Unreachable`] replaces a last error of
     /// `Deadline` or `TooManyLocks`.
