@@ -52,7 +52,7 @@ impl BlockingClient {
     /// Returns who holds the lock `key`, without acquiring it.
     ///
     /// # Errors
-    /// The key is not valid for a lock, or the client is closed.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         block_on(self.0.inspect(key))
     }
@@ -60,7 +60,7 @@ impl BlockingClient {
     /// Takes a lock away from its holder, who notices this at its next renewal. Returns who has the lock afterwards.
     ///
     /// # Errors
-    /// The key is not valid for a lock, or the client is closed.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
     pub fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         block_on(self.0.unlock(key))
     }
@@ -147,12 +147,13 @@ impl BlockingClient {
 pub struct BlockingRequest(quorlock_tokio::Request);
 
 impl BlockingRequest {
-    /// Sets the length of the lease (default 10 s, at most `max_ttl`). If this process dies, the lock is free after this time.
+    /// Sets the length of the lease (default 10 s, or `max_ttl` if that is shorter). Acquiring fails if it is longer than
+    /// `max_ttl`. If this process dies, the lock is free after this time.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
 
-    /// Asks every node once.
+    /// Tries the lock without waiting for another owner. The client may ask the nodes more than once.
     ///
     /// # Errors
     /// See [`AcquireError`].
@@ -248,8 +249,8 @@ impl BlockingGuard {
         self.guard.detach()
     }
 
-    /// Renews the lease, which then lasts for `ttl` from now. Returns the new end of validity. If several calls overlap, only
-    /// the `ttl` of the last one counts.
+    /// Renews the lease for `ttl` from now, but never shortens it. Automatic renewals use the same length from now on. Returns
+    /// the new end of validity. If several calls overlap, only the `ttl` of the last one counts.
     ///
     /// # Errors
     /// Too few nodes have renewed the lease, or the lock is lost.

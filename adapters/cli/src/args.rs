@@ -171,8 +171,8 @@ fn hide_secrets(error: clap::Error, command: &mut clap::Command) -> clap::Error 
     instead.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
 }
 
-/// The error for a word that belongs to an option and may have a secret. After `--node URL URL`, the second URL would be taken for
-/// KEY or CMD, and logs would show its password.
+/// Returns an error if `word` is the URL of a node or a PEM text, because both may contain a secret. For example, after `--node
+/// URL URL` the second URL would become KEY or CMD, and logs would show its password.
 fn stray(word: &[u8]) -> Option<&'static str> {
     const SCHEMES: [&str; 6] = [
         "redis://",
@@ -208,8 +208,8 @@ fn without_key(run: clap::Command) -> clap::Command {
     run.mut_arg("key", |key| key.long("positional key").hide(true))
 }
 
-/// Whether `--key` or `--ticket` comes before the first word that is no option. Other errors in the line must not change the
-/// answer: the wrong form would read the options of CMD, such as `-h`.
+/// Whether `--key` or `--ticket` comes before the first word that is no option. This ignores other errors in the line. Otherwise
+/// `read` could choose the form with KEY, and take an option of CMD, such as `-h`, for its own.
 fn replaces_key(without_key: clap::Command, line: &[OsString]) -> bool {
     let parsed = without_key.ignore_errors(true).try_get_matches_from(line);
     let run = parsed.iter().find_map(|it| it.subcommand_matches("run"));
@@ -227,8 +227,8 @@ fn without_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Names the environment variables that have caused an error of `command`. It leaves out one variable after the other, and names
-/// those without which a part of the error goes away.
+/// Adds a tip to `error` for each environment variable that has caused it. To find them, this parses `line` again without one
+/// variable after the other. A variable is a cause if the error then changes its kind, names fewer options, or goes away.
 fn name_variables(
     mut error: clap::Error,
     mut command: clap::Command,
@@ -357,7 +357,8 @@ pub(crate) struct NodeArgs {
     pub(crate) cluster: bool,
 
     /// A group of nodes that has some of the keys; give the option once for each group [default: QUORLOCK_SHARDS, separated by
-    /// spaces]. All clients must give the same groups in the same order.
+    /// spaces]. All clients must give the same groups with the same names. With --shard-by slot or modulo, the order must be the
+    /// same too.
     #[arg(
         long = "shard",
         value_name = "NAME=URL[,URL]..",
@@ -461,7 +462,8 @@ pub(crate) struct ArmArgs {
 /// The options of all commands that show locks.
 #[derive(Args, Debug)]
 pub(crate) struct AskArgs {
-    /// How long the nodes may take to answer.
+    /// How long to wait for the nodes. A node has 70 % of this time to connect, and 25 % to answer each command. In total, `list`
+    /// and `unlock` may take longer.
     #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(crate) wait: Duration,
 
@@ -544,7 +546,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DURATION", value_parser = up_to::<99>, conflicts_with_all = ["at_least", "keys"])]
     pub(crate) every: Option<Duration>,
 
-    /// Skip CMD if a successful run started less than DURATION ago.
+    /// Skip CMD if a successful run started less than DURATION ago, or ended less than a quarter of DURATION ago.
     ///
     /// Like --every, for hosts that try more often than CMD should run.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<49>, conflicts_with = "keys")]
@@ -557,7 +559,7 @@ pub(crate) struct RunArgs {
         conflicts_with_all = ["every", "at_least", "keys"])]
     pub(crate) permits: Option<u32>,
 
-    /// Exit with N instead of 75 if another client holds the lock.
+    /// Exit with N instead of 75, for example if another client holds the lock.
     ///
     /// So a script can tell this apart from a CMD that ends with 75.
     #[arg(long, short = 'E', value_name = "N")]
@@ -577,7 +579,8 @@ pub(crate) struct RunArgs {
 
     /// Lock several keys, all of them or none. Give the option once for each key, and no KEY.
     ///
-    /// The keys may be on different shards, or in different hash slots of a cluster.
+    /// The keys may be on different shards, or in different hash slots of a cluster. With --fair they must be: quorlock refuses
+    /// two keys that the same nodes would grant together.
     #[arg(long = "key", value_name = "KEY", value_parser = key())]
     pub(crate) keys: Vec<Bytes>,
 
@@ -702,7 +705,8 @@ fn duration(text: &str) -> Result<Duration, String> {
         .map_err(|error| format!("{error}; a duration has a unit, as in 500ms, 10s or 2m"))
 }
 
-/// Parses the interval of a job. The longest lease is 49 days, and with `--every` the mark of a job lasts for half of the interval.
+/// Parses the interval of a job. The nodes keep a mark for at most 49.7 days (`Ttl::MAX`). With `--every`, the mark lasts for
+/// half of the interval, so the interval may be 99 days.
 fn up_to<const DAYS: u64>(text: &str) -> Result<Duration, String> {
     let span = duration(text)?;
     if span > Duration::from_hours(24 * DAYS) {

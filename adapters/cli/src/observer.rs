@@ -186,7 +186,8 @@ impl Observer {
         if ids.iter().all(|id| self.names.contains_key(id)) {
             return true;
         }
-        // `watch` would collect names without end, and the nodes list all connected clients again
+        // Forget the other clients, or `watch` would collect names without end. The answers below bring back those that are still
+        // connected.
         self.names.retain(|id, _| ids.contains(id));
         let nodes = self.client.nodes();
         let ask = |node| within(limit, self.connect(node).and_then(clients));
@@ -297,8 +298,8 @@ pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
 
 /// The error of a node that is cut off from its cluster. Such a node may have an old map of slots, but it still answers some commands.
 ///
-/// The user may lack the right to run `CLUSTER INFO`, and with `cluster-allow-reads-when-down` the node serves `GETRANGE`. So this
-/// sends both. A write would block while a failover pauses writes.
+/// This sends both `CLUSTER INFO` and `GETRANGE`, because each can miss the error: the user may lack the right for the first, and
+/// with `cluster-allow-reads-when-down` the second succeeds. It sends no write, because a write blocks during a failover.
 pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
     let probes: [Vec<&[u8]>; 2] = [
         vec![b"CLUSTER", b"INFO"],

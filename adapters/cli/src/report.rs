@@ -203,7 +203,8 @@ pub(crate) fn released(
 
 /// The answer of each node to a release, with the error reply of its server. See [`released`] for the arguments.
 fn answers_to(release: &Release, is_mark: bool, unconfirmed: &[String]) -> Vec<Line> {
-    // If an unconfirmed node was not asked, a cluster has redirected the release to it. Then no node counts as confirmed.
+    // In a cluster, a redirect can send the release to a node that `release` does not list. If that node has not confirmed, the
+    // key may still exist, so no listed node counts as confirmed.
     let was_asked = |name: &String| {
         let mut nodes = release.nodes();
         nodes.any(|(node, verdict)| node == name && verdict != NodeVerdict::NeverAsked)
@@ -249,7 +250,7 @@ pub(crate) fn lost(
         let after = dead_at.saturating_duration_since(valid_until);
         (before.as_secs_f64() - after.as_secs_f64()) * 1e3
     });
-    // if the nodes did not have our key any more, it was not enough to end the command before the end of validity
+    // if the key was deleted or taken, another client may have had the lock even though the command ended in time
     let was_taken = matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken));
     let cause = match cause {
         None | Some(LostCause::Expired) if suspended => {
@@ -402,7 +403,8 @@ impl Report {
         self.push((text + "\n").into_bytes());
     }
 
-    /// Blocks the thread until all queued lines are written, but not longer than `patience`.
+    /// Blocks the thread until all queued lines are written, but not longer than `patience`. Returns at once if the queue is
+    /// full.
     pub(crate) fn wait_until_written(&self, patience: Duration) {
         let (written, wait) = channel();
         if self.queue.try_send(Message::Written(written)).is_ok() {

@@ -21,7 +21,7 @@ use crate::report::{self, Report, start_log, unix_millis};
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
-/// How long `quorlock` waits for all nodes to confirm the release.
+/// How long `quorlock` waits for all nodes to confirm a release, or twice `--replica-timeout` if that is longer.
 const CLOSE: Duration = Duration::from_secs(2);
 
 /// The warning about nodes that have not confirmed a release.
@@ -37,7 +37,7 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 const LAST_LINES: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
-    // this comes first, so that a signal still ends the wait for a pipe
+    // Read the files before we catch signals. A file may be a pipe that blocks, and Ctrl-C must still end `quorlock` then.
     let secrets = Secrets::read(&args.nodes);
     let signals = match Signals::start() {
         Ok(signals) => signals,
@@ -119,7 +119,8 @@ async fn session(
             None => job.at_least(span),
         })
     });
-    // A server drops the commands behind an open `WAIT` if the client ends. The release of a failed round may be behind two.
+    // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
+    // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
     let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
@@ -251,8 +252,8 @@ async fn acquire(
     }
 }
 
-/// Warns if this command runs under a lock and waits for the same lock. It waits 100 ms first, because the outer
-/// lock may have ended: a service that goes on in the background still has the variables.
+/// Warns if an outer `quorlock run` holds one of `keys`, according to the environment. It warns only after 100 ms without the
+/// lock, because the variables may be old: a background service keeps them after the outer lock has ended.
 async fn warn_of_own_lock(keys: &Keys) -> Infallible {
     tokio::time::sleep(Duration::from_millis(100)).await;
     let held = ["QUORLOCK_KEY", "QUORLOCK_KEYS"].map(|name| env::var_os(name).unwrap_or_default());

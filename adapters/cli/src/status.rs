@@ -130,10 +130,11 @@ async fn take_away(
     Ok((status, kept))
 }
 
-/// A node does not vote if it refuses all writes: it is full, can't save, lacks replicas, is a replica, or its cluster is down.
-/// Nor does it vote if it has no Lua, or if this user can't read its clock or its token counters.
+/// Sends probes to find the nodes that look ready but would refuse a lock. Such a node refuses all writes (it is full, can't
+/// save, lacks replicas, is a replica, or its cluster is down), has no Lua, or does not let this user read its clock or its token
+/// counters.
 ///
-/// Returns the names of such nodes, and their errors. A node that takes longer than `limit` counts as the client knows it.
+/// Returns the names of these nodes, and their errors. It leaves out a node that does not answer within `limit`.
 async fn refused_writes(
     observer: &Observer,
     fencing: Fencing,
@@ -141,7 +142,8 @@ async fn refused_writes(
 ) -> Vec<(String, ServerError)> {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
-    /// Only a command with a key shows that the cluster is down. But its redirect would hide the other errors.
+    /// A node says that its cluster is down only if the command has a key. This is a separate probe, because the node may answer
+    /// it with a redirect, which would hide other errors.
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
     /// Shows that Redis 6 refuses writes, if the user may run `SET`. Changes nothing, because there is no such key.
     const WRITE: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];

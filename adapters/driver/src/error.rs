@@ -197,7 +197,8 @@ pub enum LostCause {
     /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews or releases the lease.
     #[error("the lock is lost: its key is missing on too many nodes")]
     KeyMissing,
-    /// Another owner has the key on some nodes, and the remaining nodes are too few for a quorum. The holder is told at once.
+    /// Another owner has the key on some nodes, and the remaining nodes are too few for a quorum. The client notices this when it
+    /// renews or releases the lease.
     #[error("the lock is lost: another owner has it")]
     Overtaken,
     /// The guard was released or dropped.

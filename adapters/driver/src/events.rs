@@ -223,7 +223,8 @@ pub struct Metrics {
     pub released: u64,
     /// Releases that too few nodes have confirmed in time.
     pub unverified: u64,
-    /// Releases of locks that were lost before. Such a lock also counts as `lost`, unless only its release has shown the loss.
+    /// Releases of locks that were lost before, or whose lease ended while the nodes delayed or refused the release. Such a lock
+    /// also counts as `lost` if the client knew of the loss before the release.
     pub expired: u64,
     /// Locks that have ended without a verdict, usually because their guards were dropped.
     pub dropped: u64,

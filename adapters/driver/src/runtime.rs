@@ -94,8 +94,9 @@ pub trait Stream: Send {
     /// The connection has failed.
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>>;
 
-    /// Writes some of `bytes` and returns how many. Any thread may call this, with the waker of the client's task. Return
-    /// `Pending` if the socket is full. If you leave a write to the client's task, the process may end before that task runs.
+    /// Writes some of `bytes` and returns how many. Any thread may call this, with the waker of the client's task. Write at once,
+    /// and return `Pending` only if the socket is full. `Pending` leaves the write to the client's task, and the process may end
+    /// before that task runs.
     ///
     /// # Errors
     /// The connection has failed.

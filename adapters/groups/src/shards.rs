@@ -11,9 +11,9 @@ use quorlock_driver::{Client, CloseReport, Request};
 use crate::placement::{Placement, PlacementError};
 use crate::request::{MultiRequest, lock_across};
 
-/// Locks that are spread over independent groups of nodes. Each group (a shard) is a [`Client`] with 1, 3 or 5 nodes. If a shard
-/// is down, the keys of the others can still be locked, and errors for its own keys contain its name
-/// ([`Refusal::shard`](quorlock_driver::Refusal::shard)). This is cheap to clone.
+/// Locks that are spread over independent groups of nodes. Each group (a shard) is a [`Client`], usually with 1, 3 or 5 nodes, or
+/// with a Redis Cluster. If a shard is down, the keys of the others can still be locked, and errors for its own keys contain its
+/// name ([`Refusal::shard`](quorlock_driver::Refusal::shard)). This is cheap to clone.
 ///
 /// All processes must use the same [`Placement`] and the same names. The order must also be the same, except with
 /// [`Placement::Rendezvous`]. The project's `core/docs/sharding.md` explains how to add a shard.

@@ -51,7 +51,8 @@ pub(crate) struct Assignment {
 /// A message from the keeper to `quorlock`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) enum FromKeeper {
-    /// All processes of the command have ended. Always the last message.
+    /// The command has ended, and so have its other processes, unless `--background leave` lets them run. Always the last
+    /// message.
     Ended(JobEnded),
     /// The command has ended, but some of its processes are still running.
     LeftRunning(LeftRunning),
@@ -80,7 +81,7 @@ pub(crate) struct JobEnded {
 pub(crate) enum Ending {
     /// The deadline has come.
     Deadline,
-    /// The deadline has come while the command and `quorlock` were stopped, for example by Ctrl-Z. So the lease was not renewed.
+    /// The deadline has come while `quorlock` was stopped, for example by Ctrl-Z. So the lease was not renewed.
     Suspended,
     /// `quorlock` or the command was killed, or `--background kill` is set.
     Killed,
