@@ -171,7 +171,7 @@ async fn session(
         None => guard.release().await,
     };
     let unconfirmed = clients
-        .close(CLOSE.saturating_sub(done.elapsed()), warning)
+        .close(patience.saturating_sub(done.elapsed()), warning)
         .await;
     for (part, extensions) in release.parts.iter().zip(extensions) {
         let released = report::released(part, job.is_some(), &unconfirmed, held, extensions);

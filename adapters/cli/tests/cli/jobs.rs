@@ -466,6 +466,20 @@ fn a_mark_counts_only_if_the_replica_has_it() {
     }
 }
 
+/// The renewal after 3.3 s waits for the frozen replica, and the release is behind it.
+#[test]
+fn a_holder_waits_until_its_release_has_passed_the_wait_for_replicas() {
+    let _turn = turn::take();
+    let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+    replicas[0].follow(&fleet[0]);
+    let options = ["--replicas=1", "--replica-timeout=3s"];
+    let running = run_script(&fleet, &marks, &options, "touch ready; sleep 3.6");
+    marks.wait_for("ready");
+    replicas[0].pause();
+    assert_eq!(running.finish().code(), 0);
+    assert_empty(&fleet);
+}
+
 #[test]
 fn a_host_that_gives_up_waits_until_its_release_has_passed_the_wait_for_replicas() {
     let _turn = turn::take();
