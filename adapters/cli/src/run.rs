@@ -248,13 +248,19 @@ async fn acquire(
         // dropping the future of the request cancels it
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
-        never = warn_of_own_lock(keys), if args.embedded.is_none() => match never {},
+        never = warn_of_own_lock(keys, args.permits), if args.embedded.is_none() => match never {},
     }
 }
 
 /// Warns if an outer `quorlock run` holds one of `keys`, according to the environment. It warns only after 100 ms without the
 /// lock, because the variables may be old: a background service keeps them after the outer lock has ended.
-async fn warn_of_own_lock(keys: &Keys) -> Infallible {
+async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>) -> Infallible {
+    let keys: Vec<Bytes> = match permits {
+        None => keys.iter().cloned().collect(),
+        Some(1) => permit_keys(keys.first(), 1).map(Bytes::from).collect(),
+        // the outer command has only one of the permits
+        Some(_) => Vec::new(),
+    };
     tokio::time::sleep(Duration::from_millis(100)).await;
     let held = ["QUORLOCK_KEY", "QUORLOCK_KEYS"].map(|name| env::var_os(name).unwrap_or_default());
     let mut held = held

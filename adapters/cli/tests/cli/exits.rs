@@ -234,6 +234,23 @@ fn a_lock_that_others_hold_is_75_or_as_chosen() {
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
 }
 
+/// The key of a permit is not the name of its semaphore.
+#[test]
+fn a_command_that_waits_for_its_own_permit_is_told_so() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["SET", "key#0", "somebody"]);
+    for (outer, is_told) in [("key#0", true), ("key", false)] {
+        let mut inner = run_on(
+            &fleet.urls(),
+            &["--permits=1", "--wait=300ms", "key", "true"],
+        );
+        inner.env("QUORLOCK_KEY", outer);
+        let stderr = outcome(inner).stderr;
+        assert_eq!(stderr.contains("waits for itself"), is_told, "{stderr}");
+    }
+}
+
 #[test]
 fn a_command_that_waits_for_its_own_lock_is_told_so() {
     let _turn = turn::take();
