@@ -79,6 +79,11 @@ fn start(
     }
     let keys = args.key.iter().chain(&args.keys).cloned();
     let keys = Keys::new(keys).map_err(Failed::usage)?;
+    if keys.are_several() && keys.iter().any(|key| key.contains(&b'\n')) {
+        return Err(Failed::usage(
+            "one of several keys has a line break: remove it, because QUORLOCK_KEYS has a line for each key",
+        ));
+    }
     let locked = match args.permits {
         Some(permits) => Keys::new(permit_keys(keys.first(), permits)).map_err(Failed::usage)?,
         None => keys.clone(),

@@ -157,3 +157,13 @@ fn the_options_of_the_command_stay_with_the_command() {
         assert_eq!(run(&wrong).code(), 64, "{wrong:?}");
     }
 }
+
+/// A script would read the line `b=9` in `QUORLOCK_TOKENS`, for a key that is not locked.
+#[test]
+fn one_of_several_keys_must_not_have_a_line_break() {
+    let mut command = quorlock();
+    command.args(["run", "--embedded=1", "--key=a\nb=9\n", "--key=c", "true"]);
+    let refused = outcome(command);
+    assert_eq!(refused.code(), 64);
+    assert!(refused.stderr.contains("line break"), "{}", refused.stderr);
+}
