@@ -14,7 +14,7 @@ use crate::args::ListArgs;
 use crate::client::{AdminConnection, block_on};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{Observer, cluster_error, text};
+use crate::observer::{Holding, Observer, cluster_error, text};
 use crate::report::{Line, complain};
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
@@ -31,11 +31,9 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
     let groups = NodeGroup::all(&args.ask.nodes)?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     block_on(async {
-        let (mut lines, mut exit) = (Vec::new(), Exit::SUCCESS);
-        // shards may share their servers, and then each of them finds the same lock
-        let mut listed = BTreeSet::new();
-        for group in groups {
-            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+        let (mut found, mut exit) = (Vec::new(), Exit::SUCCESS);
+        for group in &groups {
+            let mut observer = Observer::start(&args.ask, &secrets, group, Fencing::Off)?;
             observer.connect_all(&args.ask).await;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
@@ -99,14 +97,29 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             let locks = held.iter().map(|(_, status)| status);
             observer.find_holders(locks, Duration::MAX).await;
             for (key, status) in held {
-                let holding = observer.holding(&status);
-                if listed.insert((key.clone(), holding.state.clone())) {
-                    lines.push(holding.line(key));
-                }
+                let placed = NodeGroup::among(&groups, &args.ask.nodes, Some(key));
+                found.push((
+                    key.clone(),
+                    placed.is_ok_and(|it| it == group),
+                    observer.holding(&status),
+                ));
             }
         }
-        Ok((lines, exit))
+        Ok((lines(found), exit))
     })
+}
+
+/// Shards may share servers, and then each of them finds the same key. Only the shard where the key is placed knows its state.
+fn lines(mut found: Vec<(Bytes, bool, Holding)>) -> Vec<Line> {
+    let placed = found.iter().filter(|(_, is_placed, _)| *is_placed);
+    let placed: BTreeSet<Bytes> = placed.map(|(key, ..)| key.clone()).collect();
+    found.retain(|(key, is_placed, _)| *is_placed || !placed.contains(key));
+    let mut listed = BTreeSet::new();
+    found.retain(|(key, _, it)| listed.insert((key.clone(), it.state.clone())));
+    found
+        .into_iter()
+        .map(|(key, _, it)| it.line(&key))
+        .collect()
 }
 
 /// Whether a node has the key, and too few nodes are free without the `forgetful` ones.

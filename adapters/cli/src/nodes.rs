@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
+use quorlock_groups::PlacementError;
 use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError};
 
 use crate::args::NodeArgs;
@@ -47,7 +48,15 @@ impl NodeGroup {
     /// # Errors
     /// There are no nodes, a shard is not valid, or the key selects no shard.
     pub(crate) fn of_key(args: &NodeArgs, key: Option<&Bytes>) -> Result<Self, Failed> {
-        let groups = Self::all(args)?;
+        Self::among(&Self::all(args)?, args, key).cloned()
+    }
+
+    /// Like [`of_key`](Self::of_key), for groups that are already parsed.
+    pub(crate) fn among<'a>(
+        groups: &'a [Self],
+        args: &NodeArgs,
+        key: Option<&Bytes>,
+    ) -> Result<&'a Self, Failed> {
         let names = groups.iter().map(|group| group.shard.as_deref());
         let index = match (names.collect::<Option<Vec<_>>>(), key) {
             (Some(names), Some(key)) => args.shard_by.place(key, &names).map_err(|error| {
@@ -60,8 +69,9 @@ impl NodeGroup {
             }
             _ => 0,
         };
-        let group = groups.into_iter().nth(index);
-        group.ok_or_else(|| Failed::usage("there are no shards: give at least one"))
+        groups
+            .get(index)
+            .ok_or_else(|| Failed::usage(PlacementError::NoShard))
     }
 
     /// All groups.
@@ -116,13 +126,13 @@ impl GroupKeys {
     /// # Errors
     /// See [`NodeGroup::of_key`].
     pub(crate) fn of(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
-        let mut all: Vec<Self> = Vec::new();
+        let (groups, mut all) = (NodeGroup::all(args)?, Vec::<Self>::new());
         for key in keys.iter() {
-            let group = NodeGroup::of_key(args, Some(key))?;
-            match all.iter_mut().find(|it| it.group == group) {
+            let group = NodeGroup::among(&groups, args, Some(key))?;
+            match all.iter_mut().find(|it| it.group == *group) {
                 Some(it) => it.keys.push(key.clone()),
                 None => all.push(Self {
-                    group,
+                    group: group.clone(),
                     keys: vec![key.clone()],
                 }),
             }

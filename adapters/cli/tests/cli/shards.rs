@@ -106,6 +106,23 @@ fn list_shows_a_lock_once_if_two_shards_share_its_server() {
     assert_eq!(list.stdout.lines().count(), 1, "{}", list.stdout);
 }
 
+/// For shard `b`, the key is on one of two nodes. A line that says `blocked` would invite an `unlock`.
+#[test]
+fn list_judges_a_lock_by_its_own_shard_if_shards_share_some_servers() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(2);
+    let ask = |arguments: &[&str]| {
+        let mut command = quorlock();
+        let shards = format!("a={0} b={0},{1}", fleet[0].url(), fleet[1].url());
+        command.env("QUORLOCK_SHARDS", shards).args(arguments);
+        outcome(command)
+    };
+    let job = ["run", "--shard-by=modulo", "--every=1h", "job-0", "true"];
+    assert_eq!(ask(&job).code(), 0);
+    let list = ask(&["list", "--shard-by=modulo"]).stdout;
+    assert!(list.lines().count() == 1 && list.contains("done"), "{list}");
+}
+
 /// If a user forgets the name, a `=` in the URL must not make a name or a host of the password.
 #[test]
 fn what_is_no_shard_is_not_repeated() {
