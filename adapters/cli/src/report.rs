@@ -170,9 +170,13 @@ pub(crate) fn released(
 ) -> Line {
     let (verdict, words, until) = match part.told.verdict {
         Verdict::ExpiredEarlier => {
-            let words =
-                "too late: it was lost before that, and another client may have held it since";
-            ("expired_earlier", words.to_owned(), None)
+            // without a loss, the nodes may only have delayed the release
+            let why = match part.told.lost {
+                Some(_) => "it was lost before that",
+                None => "its lease had ended when the nodes executed the release",
+            };
+            let words = format!("too late: {why}, and another client may have held it since");
+            ("expired_earlier", words, None)
         }
         Verdict::Unverified { until } => {
             let until = unix_millis(until.saturating_duration_since(Instant::now()));
@@ -687,7 +691,8 @@ mod tests {
         let text =
             |words| format!("released `key` after 2.0s, {words} ({a} released, {b} released)");
         assert_eq!(line(Verdict::Verified).text, text("verified"));
-        let words = "too late: it was lost before that, and another client may have held it since";
+        let words = "too late: its lease had ended when the nodes executed the release, and another client may have held it \
+                     since";
         assert_eq!(line(Verdict::ExpiredEarlier).text, text(words));
         let until = Instant::now() + Duration::from_hours(1);
         let line = line(Verdict::Unverified { until });

@@ -102,7 +102,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
                 );
             }
             Verdict::ExpiredEarlier => {
-                warn!(key = %key(), "lock was lost before its release");
+                warn!(key = %key(), "lock had ended before the nodes executed its release");
             }
         },
         Event::Node(it) => {
