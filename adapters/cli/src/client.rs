@@ -18,7 +18,7 @@ use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_resp::{DecodeLimits, Value, encode};
 use quorlock_tokio::{
     BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem,
-    QuarantineCause, Request, RestartCheck, Runtime, Stream, Timing, TokioRuntime, Warning,
+    QuarantineCause, Request, RestartCheck, Runtime, Stream, TokioRuntime, Warning,
 };
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -121,7 +121,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Starts the clients of a `quorlock run`, and reports changes of their nodes. A release may take up to `patience`.
+    /// Starts the clients of a `quorlock run`, and reports changes of their nodes.
     ///
     /// # Errors
     /// The configuration is not valid.
@@ -129,16 +129,10 @@ impl Clients {
         args: &RunArgs,
         secrets: &Secrets,
         groups: Vec<GroupKeys>,
-        patience: Duration,
         report: &Report,
     ) -> Result<Self, Failed> {
-        let timing = Timing {
-            release_timeout: patience,
-            ..Timing::DEFAULT
-        };
         let connect = |keys: GroupKeys| {
-            let builder =
-                builder(&args.nodes, &args.votes, secrets, &keys.group.urls)?.timing(timing);
+            let builder = builder(&args.nodes, &args.votes, secrets, &keys.group.urls)?;
             let builder = if args.embedded.is_some() {
                 // an embedded node has not forgotten any lock
                 builder.restart_check(RestartCheck::Off)

@@ -52,7 +52,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             unread.extend(seeds);
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
-            let quorum = if is_cluster { 1 } else { client.votes_needed() };
+            let quorum = client.votes_needed();
             let mut forgetful = BTreeSet::new();
             for node in client.nodes() {
                 if let Some(warning @ Warning::InCluster) = node.warning {

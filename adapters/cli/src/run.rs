@@ -115,7 +115,7 @@ async fn session(
             error,
         )
     })?;
-    let clients = Clients::start(args, secrets, groups, CLOSE, report)?;
+    let clients = Clients::start(args, secrets, groups, report)?;
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
         let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());
