@@ -2,10 +2,9 @@
 //!
 //! Client, request and guard of `quorlock-tokio`, jobs and semaphores, with methods that wait.
 
-use core::future::{Future, pending};
+use core::future::pending;
 use core::ops::Deref;
 use core::time::Duration;
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::future::or;
@@ -72,25 +71,19 @@ impl BlockingClient {
     /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, the ticket may still
     /// be valid; see [`Client::adopt`].
     pub fn adopt(&self, ticket: &Ticket) -> Result<BlockingGuard, AcquireError> {
-        Ok(self.guard(block_on(self.0.adopt(ticket))?))
+        block_on(self.0.adopt(ticket)).map(BlockingGuard)
     }
 
     /// A job that runs once, although several hosts start it, as cron does on each of them. Call [`every`](BlockingJob::every)
     /// or [`at_least`](BlockingJob::at_least): without them, all hosts run the job, one after the other.
     pub fn job(&self, name: impl AsRef<[u8]>) -> BlockingJob {
-        BlockingJob {
-            client: self.clone(),
-            job: self.0.job(name),
-        }
+        BlockingJob(self.0.job(name))
     }
 
     /// A lock that up to `permits` callers can hold at the same time. All of them must use the same number.
     #[must_use]
     pub fn semaphore(&self, name: &str, permits: u32) -> BlockingSemaphore {
-        BlockingSemaphore {
-            client: self.clone(),
-            semaphore: quorlock_groups::Semaphore::new(&self.0, name, permits),
-        }
+        BlockingSemaphore(quorlock_groups::Semaphore::new(&self.0, name, permits))
     }
 
     /// Waits until this host leads under this name, and then calls `work`. When `work` returns, the next host leads. If the host
@@ -116,11 +109,6 @@ impl BlockingClient {
                 return Ok(done);
             }
         }
-    }
-
-    fn guard(&self, guard: quorlock_tokio::Guard) -> BlockingGuard {
-        let runtime = Arc::clone(self.0.runtime());
-        BlockingGuard { guard, runtime }
     }
 
     /// Waits up to `within` until enough nodes vote to grant a lock. Returns all nodes.
@@ -158,7 +146,7 @@ impl BlockingRequest {
     /// # Errors
     /// See [`AcquireError`].
     pub fn try_acquire(self) -> Result<BlockingGuard, AcquireError> {
-        self.guard(quorlock_tokio::Request::try_acquire)
+        block_on(self.0.try_acquire()).map(BlockingGuard)
     }
 
     /// Tries for up to `patience`.
@@ -166,7 +154,7 @@ impl BlockingRequest {
     /// # Errors
     /// See [`AcquireError`].
     pub fn acquire_within(self, patience: Duration) -> Result<BlockingGuard, AcquireError> {
-        self.guard(|request| request.acquire_within(patience))
+        block_on(self.0.acquire_within(patience)).map(BlockingGuard)
     }
 
     /// Waits until the lock is granted, however long that takes.
@@ -174,7 +162,7 @@ impl BlockingRequest {
     /// # Errors
     /// See [`AcquireError`].
     pub fn acquire(self) -> Result<BlockingGuard, AcquireError> {
-        self.guard(quorlock_tokio::Request::acquire)
+        block_on(self.0.acquire()).map(BlockingGuard)
     }
 
     /// Acquires the lock, calls `work`, and releases the lock. Waits for the nodes as [`BlockingGuard::release`] does, so the
@@ -188,32 +176,18 @@ impl BlockingRequest {
         let lost = guard.release().lost;
         Ok(lost.map_or(done, Err)?)
     }
-
-    fn guard<A>(
-        self,
-        acquire: impl FnOnce(quorlock_tokio::Request) -> A,
-    ) -> Result<BlockingGuard, AcquireError>
-    where
-        A: Future<Output = Result<quorlock_tokio::Guard, AcquireError>>,
-    {
-        let client = BlockingClient(self.0.client());
-        Ok(client.guard(block_on(acquire(self.0))?))
-    }
 }
 
 /// A lock that was granted. It is renewed until you release or drop the guard.
 #[derive(Debug)]
 #[must_use = "dropping the guard gives the lock back"]
-pub struct BlockingGuard {
-    guard: quorlock_tokio::Guard,
-    runtime: Arc<dyn Runtime>,
-}
+pub struct BlockingGuard(quorlock_tokio::Guard);
 
 impl Deref for BlockingGuard {
     type Target = quorlock_tokio::Guard;
 
     fn deref(&self) -> &Self::Target {
-        &self.guard
+        &self.0
     }
 }
 
@@ -224,7 +198,7 @@ impl BlockingGuard {
         reason = "most callers only want the lock to be free"
     )]
     pub fn release(self) -> Release {
-        block_on(self.guard.release())
+        block_on(self.0.release())
     }
 
     /// Calls `work`, and then returns an error if the lock was lost before the end. If the lock is already lost, the work does
@@ -246,7 +220,7 @@ impl BlockingGuard {
     /// # Errors
     /// The lock is lost, or it has several keys.
     pub fn detach(self) -> Result<Ticket, DetachError> {
-        self.guard.detach()
+        self.0.detach()
     }
 
     /// Renews the lease for `ttl` from now, but never shortens it. Automatic renewals use the same length from now on. Returns
@@ -255,16 +229,17 @@ impl BlockingGuard {
     /// # Errors
     /// Too few nodes have renewed the lease, or the lock is lost.
     pub fn extend(&self, ttl: Duration) -> Result<Instant, ExtendError> {
-        block_on(self.guard.extend(ttl))
+        block_on(self.0.extend(ttl))
     }
 
     /// Sleeps for `span`, or until the lock is lost. Returns `None` if it is still held.
     #[must_use]
     pub fn lost_within(&self, span: Duration) -> Option<Lost> {
-        let lost = async { Some(self.guard.lost().await) };
+        let lost = async { Some(self.0.lost().await) };
+        let client = self.0.client();
         let slept = async {
-            match self.runtime.now().checked_add(span) {
-                Some(until) => self.runtime.timer(until).await,
+            match client.runtime().now().checked_add(span) {
+                Some(until) => client.runtime().timer(until).await,
                 None => pending().await,
             }
             None
@@ -276,29 +251,23 @@ impl BlockingGuard {
 /// A job that several hosts start at the same times, and that only one of them runs; see [`BlockingClient::job`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing runs before `run` is called"]
-pub struct BlockingJob {
-    client: BlockingClient,
-    job: quorlock_tokio::Job,
-}
+pub struct BlockingJob(quorlock_tokio::Job);
 
 impl BlockingJob {
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
     /// must take less than half of it.
-    pub fn every(mut self, interval: Duration) -> Self {
-        self.job = self.job.every(interval);
-        self
+    pub fn every(self, interval: Duration) -> Self {
+        Self(self.0.every(interval))
     }
 
     /// Sets the shortest time between two starts of the job, for hosts that try more often than it should run.
-    pub fn at_least(mut self, span: Duration) -> Self {
-        self.job = self.job.at_least(span);
-        self
+    pub fn at_least(self, span: Duration) -> Self {
+        Self(self.0.at_least(span))
     }
 
     /// Sets the lease of the lock; see [`BlockingRequest::ttl`].
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.job = self.job.ttl(ttl);
-        self
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
     }
 
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
@@ -310,29 +279,25 @@ impl BlockingJob {
         self,
         work: impl FnOnce(&BlockingGuard) -> Result<T, E>,
     ) -> Result<JobRun<T, E>, RunError> {
-        let guard = match block_on(self.job.acquire_within(Duration::MAX))? {
+        let guard = match block_on(self.0.acquire_within(Duration::MAX))? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
-            JobTurn::Mine(guard) => self.client.guard(guard),
+            JobTurn::Mine(guard) => BlockingGuard(guard),
         };
-        let began = self.client.now();
+        let began = guard.client().now();
         let result = guard.run(work)?;
-        Ok(block_on(self.job.end(guard.guard, began, result))?)
+        Ok(block_on(self.0.end(guard.0, began, result))?)
     }
 }
 
 /// A lock that several callers can hold at the same time; see [`BlockingClient::semaphore`].
 #[derive(Clone, Debug)]
-pub struct BlockingSemaphore {
-    client: BlockingClient,
-    semaphore: quorlock_groups::Semaphore,
-}
+pub struct BlockingSemaphore(quorlock_groups::Semaphore);
 
 impl BlockingSemaphore {
     /// Sets the lease of a permit; see [`BlockingRequest::ttl`].
     #[must_use]
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.semaphore = self.semaphore.ttl(ttl);
-        self
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
     }
 
     /// Waits for a permit.
@@ -348,7 +313,6 @@ impl BlockingSemaphore {
     /// # Errors
     /// See [`AcquireError`].
     pub fn acquire_within(&self, patience: Duration) -> Result<BlockingGuard, AcquireError> {
-        let acquired = block_on(self.semaphore.acquire_within(patience))?;
-        Ok(self.client.guard(acquired))
+        block_on(self.0.acquire_within(patience)).map(BlockingGuard)
     }
 }
