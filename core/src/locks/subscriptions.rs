@@ -190,11 +190,25 @@ impl KeyQueues {
             && let Some(queue) = self.get(id)
         {
             let at = if self.subscribed.contains(&id) {
-                cx.now + cx.config.timing.idle_subscription
+                cx.now + self.idle_time(cx)
             } else {
                 queue.stays_until()
             };
             self.queues.set_timer(id, at);
+        }
+    }
+
+    /// How long an unused subscription stays. Above half of the limit, that time falls toward zero. Otherwise unused subscriptions
+    /// would fill the limit, and new waiters would have to poll.
+    fn idle_time(&self, cx: &Context) -> Duration {
+        let (longest, limit) = (
+            cx.config.timing.idle_subscription,
+            cx.config.limits.channels,
+        );
+        let free = limit.saturating_sub(self.subscribed.len());
+        match (u32::try_from(free), u32::try_from(limit / 2)) {
+            (Ok(free), Ok(half)) if free < half => longest / half * free,
+            _ => longest,
         }
     }
 

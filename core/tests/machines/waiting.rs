@@ -798,6 +798,26 @@ fn the_number_of_subscriptions_is_limited() {
     }
 }
 
+/// A new key is contended every 100 ms. If each subscription stayed for 10 s, the limit would be reached after two seconds.
+#[test]
+fn unused_subscriptions_leave_room_for_new_waiters() {
+    let mut config = config(1);
+    config.limits.channels = 20;
+    let mut world = World::unconnected(&config);
+    connect(&mut world, 0);
+    for number in 0..200 {
+        pass(&mut world, number * 100);
+        while world.next_command().is_some() {}
+        let lock = world.acquire_key(format!("key-{number}").leak(), Wait::Forever);
+        let command = world.command(Operation::Acquire);
+        refuse(&mut world, &command);
+        world.command(Operation::Subscribe);
+        let command = world.command(Operation::Acquire);
+        refuse(&mut world, &command);
+        world.set.cancel(world.now, lock);
+    }
+}
+
 #[test]
 fn the_commands_of_a_subscription() {
     let mut world = world(1);
