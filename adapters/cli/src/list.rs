@@ -97,29 +97,30 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             let locks = held.iter().map(|(_, status)| status);
             observer.find_holders(locks, Duration::MAX).await;
             for (key, status) in held {
-                let placed = NodeGroup::among(&groups, &args.ask.nodes, Some(key));
-                found.push((
-                    key.clone(),
-                    placed.is_ok_and(|it| it == group),
-                    observer.holding(&status),
-                ));
+                found.push((key.clone(), observer.holding(&status), status.holder));
             }
         }
         Ok((lines(found), exit))
     })
 }
 
-/// Shards may share servers, and then each of them finds the same key. Only the shard where the key is placed knows its state.
-fn lines(mut found: Vec<(Bytes, bool, Holding)>) -> Vec<Line> {
-    let placed = found.iter().filter(|(_, is_placed, _)| *is_placed);
-    let placed: BTreeSet<Bytes> = placed.map(|(key, ..)| key.clone()).collect();
-    found.retain(|(key, is_placed, _)| *is_placed || !placed.contains(key));
-    let mut listed = BTreeSet::new();
-    found.retain(|(key, _, it)| listed.insert((key.clone(), it.state.clone())));
-    found
-        .into_iter()
-        .map(|(key, _, it)| it.line(&key))
-        .collect()
+/// Shards may share servers, and then each of them finds the same key. A shard that shares only some of them takes the key of a
+/// holder for one that blocks the lock.
+fn lines(found: Vec<(Bytes, Holding, Holder)>) -> Vec<Line> {
+    let is_owned = |holder: &Holder| matches!(holder, Holder::Done(_) | Holder::Held { .. });
+    let owned: BTreeSet<_> = found
+        .iter()
+        .filter(|it| is_owned(&it.2))
+        .map(|it| it.0.clone())
+        .collect();
+    let (mut lines, mut listed) = (Vec::new(), BTreeSet::new());
+    for (key, holding, holder) in found {
+        let is_misread = matches!(holder, Holder::Blocked(_)) && owned.contains(&key);
+        if !is_misread && listed.insert((key.clone(), holding.state.clone())) {
+            lines.push(holding.line(&key));
+        }
+    }
+    lines
 }
 
 /// Whether a node has the key, and too few nodes are free without the `forgetful` ones.

@@ -52,7 +52,7 @@ impl NodeGroup {
     }
 
     /// Like [`of_key`](Self::of_key), for groups that are already parsed.
-    pub(crate) fn among<'a>(
+    fn among<'a>(
         groups: &'a [Self],
         args: &NodeArgs,
         key: Option<&Bytes>,

@@ -108,7 +108,7 @@ fn list_shows_a_lock_once_if_two_shards_share_its_server() {
 
 /// For shard `b`, the key is on one of two nodes. A line that says `blocked` would invite an `unlock`.
 #[test]
-fn list_judges_a_lock_by_its_own_shard_if_shards_share_some_servers() {
+fn list_does_not_call_a_lock_blocked_if_shards_share_some_servers() {
     let _turn = turn::take();
     let fleet = Fleet::start(2);
     let ask = |arguments: &[&str]| {
@@ -119,8 +119,10 @@ fn list_judges_a_lock_by_its_own_shard_if_shards_share_some_servers() {
     };
     let job = ["run", "--shard-by=modulo", "--every=1h", "job-0", "true"];
     assert_eq!(ask(&job).code(), 0);
-    let list = ask(&["list", "--shard-by=modulo"]).stdout;
-    assert!(list.lines().count() == 1 && list.contains("done"), "{list}");
+    for placement in ["modulo", "rendezvous", "slot"] {
+        let list = ask(&["list", "--shard-by", placement]).stdout;
+        assert!(list.lines().count() == 1 && list.contains("done"), "{list}");
+    }
 }
 
 /// If a user forgets the name, a `=` in the URL must not make a name or a host of the password.
