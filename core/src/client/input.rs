@@ -67,7 +67,7 @@ impl CoreClient {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
-            link.succeed(now);
+            link.succeed(now, &self.config.timing);
             if let Some(credentials) = link.next_login.take() {
                 self.set_credentials(now, node, credentials);
             }

@@ -235,10 +235,13 @@ impl Link {
     }
 
     /// The handshake has succeeded, or the node answers again.
-    pub(crate) fn succeed(&mut self, now: Instant) {
+    pub(crate) fn succeed(&mut self, now: Instant, timing: &Timing) {
         if self.phase == LinkPhase::Handshake {
             self.ready_since = now;
-            self.handshake_probes = HANDSHAKE_PROBES;
+            // each probe would delay the next slow handshake by a second
+            let began = self.connect_ends.saturating_sub(timing.connect_timeout);
+            let was_slow = began + timing.stall_after < now;
+            self.handshake_probes = if was_slow { 1 } else { HANDSHAKE_PROBES };
         }
         self.phase = LinkPhase::Ready;
     }

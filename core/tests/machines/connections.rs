@@ -471,20 +471,29 @@ fn a_silent_handshake_with_a_known_node_is_probed() {
 
 /// A proxy may send two connections to a dead server. But the server may also be slow only in handshakes.
 #[test]
-fn a_probe_ends_at_most_two_handshakes_in_a_row() {
-    let mut wire = Wire::ready(config(1));
-    wire.break_off("reset");
-    for (start, is_probed) in [(1_000, true), (4_000, true), (7_000, false)] {
-        wire.to(at(start));
-        wire.connect();
+fn a_probe_ends_two_handshakes_in_a_row_unless_the_last_one_was_slow() {
+    for (first_took, probes) in [(0, 2), (1_500, 1)] {
+        let mut wire = greeting(config(1));
+        wire.now = at(first_took);
+        wire.receive(HELLO);
         wire.sent();
-        wire.to(at(start + 1_000));
-        assert_eq!(wire.asked(), is_probed.then_some(Output::Probe(wire.conn)));
-        if is_probed {
+        wire.receive(&info(RUN));
+        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+        wire.break_off("reset");
+        for start in (1..=probes).map(|it| it * 3_000) {
+            wire.to(at(start));
+            wire.connect();
+            wire.sent();
+            wire.to(at(start + 1_000));
+            assert_eq!(wire.asked(), Some(Output::Probe(wire.conn)));
             wire.client.handle_probed(wire.now, wire.conn);
             wire.to(at(start + 1_200));
             assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
         }
+        wire.to(at(9_000));
+        wire.connect();
+        wire.to(at(10_000));
+        assert_eq!(wire.asked(), None, "{first_took}");
     }
 }
 
