@@ -142,8 +142,8 @@ struct Seen {
 }
 
 impl Seen {
-    /// Checks that the lock was on the nodes for as long as it was held. If it was gone earlier, that is the mistake `early`,
-    /// unless the loop has failed for a reason of its own.
+    /// Checks that the lock was on the nodes for as long as it was held. If it was gone earlier, that is the mistake `early`. If
+    /// the loop has failed too, the result names both.
     fn check(self, hold: Duration, early: fn(Duration) -> Mistake) -> Result<(), Mistake> {
         if self.held + SHORT < hold {
             let mistake = early(hold.saturating_sub(self.held));

@@ -177,7 +177,7 @@ pub(super) fn late_nodes(
     // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
     let lasts_long = round.rivalry.lasts_long(cx.now)
         && !round.is_freed(cx.nodes.late_at(cx.now).union(round.failed));
-    // no other client needs the nodes that an adoption has, so it may wait for the whole round
+    // an adoption may wait for the whole round, because a second adoption would need the slow node too
     let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
     if protects_holder
         || may_wait_for_replicas(cx, round)
