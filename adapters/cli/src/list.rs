@@ -107,11 +107,10 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
 /// Shards may share servers, and then each of them finds the same key. A shard that shares only some of them takes the key of a
 /// holder for one that blocks the lock.
 fn lines(found: Vec<(Bytes, Holding, Holder)>) -> Vec<Line> {
-    let is_owned = |holder: &Holder| matches!(holder, Holder::Done(_) | Holder::Held { .. });
-    let owned: BTreeSet<_> = found
+    let owned: BTreeSet<Bytes> = found
         .iter()
-        .filter(|it| is_owned(&it.2))
-        .map(|it| it.0.clone())
+        .filter(|(_, _, holder)| matches!(holder, Holder::Done(_) | Holder::Held { .. }))
+        .map(|(key, _, _)| key.clone())
         .collect();
     let (mut lines, mut listed) = (Vec::new(), BTreeSet::new());
     for (key, holding, holder) in found {
