@@ -1,6 +1,7 @@
 //! The processes of the command: starts, finds, signals and kills them.
 
 use core::convert::Infallible;
+use core::str::FromStr;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
@@ -395,14 +396,14 @@ pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
     Some(stat(pid)?.starts_with('T'))
 }
 
-/// How many threads a process has: field 20 of [`stat`].
+/// How many threads a process has.
 pub(super) fn threads(of: Pid) -> Option<u32> {
-    stat(of)?.split(' ').nth(17)?.parse().ok()
+    field(of, 20)
 }
 
-/// When a process has started, in clock ticks since boot: field 22 of [`stat`]. A later process with the same id has another time.
+/// When a process has started, in clock ticks since boot. A later process with the same id has another time.
 pub(super) fn started(of: Pid) -> Option<u64> {
-    stat(of)?.split(' ').nth(19)?.parse().ok()
+    field(of, 22)
 }
 
 /// Whether the process that has [`started`] at this time may still exist. If /proc can't be read, only its id counts.
@@ -420,9 +421,14 @@ fn stat(of: Pid) -> Option<String> {
     Some(rest.to_owned())
 }
 
-/// The parent of a process: field 4 of [`stat`].
+/// The parent of a process.
 fn parent(of: Pid) -> Option<Pid> {
-    Pid::from_raw(stat(of)?.split(' ').nth(1)?.parse().ok()?)
+    Pid::from_raw(field(of, 4)?)
+}
+
+/// A field of [`stat`], by its number in proc(5).
+fn field<T: FromStr>(of: Pid, number: usize) -> Option<T> {
+    stat(of)?.split(' ').nth(number - 3)?.parse().ok()
 }
 
 #[cfg(all(test, target_os = "linux"))]
