@@ -175,6 +175,10 @@ impl Supervision {
         self.stdin.is_none()
     }
 
+    fn witness_pid(&self) -> Option<Pid> {
+        self.witness.as_ref().map(Witness::pid)
+    }
+
     /// Watches until all processes have ended, or may go on without the lock.
     fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
         while self.look_at_children() {
@@ -196,8 +200,7 @@ impl Supervision {
             }
             let missed = self.witness.as_mut().map(Witness::answers);
             for signal in missed.unwrap_or_default() {
-                let witness = self.witness.as_ref().map(Witness::pid);
-                self.tree.pass_on(signal, witness);
+                self.tree.pass_on(signal, self.witness_pid());
             }
         }
         if self.ending.is_some() && !ADOPTS {
@@ -237,7 +240,7 @@ impl Supervision {
                 }
                 // Ctrl-Z stops the witness too
                 Ok(Some((_, status))) if status.stopped() || status.continued() => {}
-                Ok(Some((pid, _))) if self.witness.as_ref().map(Witness::pid) == Some(pid) => {
+                Ok(Some((pid, _))) if self.witness_pid() == Some(pid) => {
                     let unanswered = self.witness.take().map(Witness::into_unanswered);
                     for signal in unanswered.into_iter().flatten() {
                         // the command may get the signal twice, but never misses it
@@ -336,7 +339,7 @@ impl Supervision {
 
     fn terminate(&self, spared: &[Pid]) {
         // the witness would take this signal for one that the whole job has got
-        let witness = self.witness.as_ref().map(Witness::pid);
+        let witness = self.witness_pid();
         self.tree
             .signal_all(Signal::TERM, &[spared, witness.as_slice()].concat());
         // a stopped process handles `SIGTERM` only after it continues
@@ -464,7 +467,7 @@ impl Supervision {
 
     /// All processes of the command.
     fn left_running(&self) -> Vec<Pid> {
-        let witness = self.witness.as_ref().map(Witness::pid);
+        let witness = self.witness_pid();
         let mut left = descendants();
         left.retain(|pid| Some(*pid) != witness);
         left

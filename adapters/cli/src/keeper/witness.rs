@@ -65,8 +65,7 @@ impl Witness {
 
     /// Asks whether the job has received this signal since the last question about the same signal.
     pub(super) fn ask(&mut self, signal: Signal) {
-        // Ctrl-Z has stopped the witness too, and the user may have continued only the command
-        let _ = kill_process(self.pid, Signal::CONT);
+        self.wake();
         self.unanswered.push(Some(signal));
         // if the witness has died, the keeper learns it from `wait`
         let _ = u8::try_from(signal.as_raw()).map(|number| (&self.questions).write(&[number]));
@@ -79,8 +78,7 @@ impl Witness {
     }
 
     fn ask_and_wait(&mut self, question: u8) -> io::Result<bool> {
-        // as in `ask`, the witness may be stopped
-        let _ = kill_process(self.pid, Signal::CONT);
+        self.wake();
         self.questions.set_nonblocking(false)?;
         self.questions.set_read_timeout(Some(PATIENCE))?;
         self.questions.write_all(&[question])?;
@@ -93,6 +91,11 @@ impl Witness {
         }
         self.questions.set_nonblocking(true)?;
         Ok(answer != [0])
+    }
+
+    /// Continues the witness. Ctrl-Z stops it too, and the user may have continued only the command.
+    fn wake(&self) {
+        let _ = kill_process(self.pid, Signal::CONT);
     }
 
     /// The signals that the job has not received.
