@@ -32,8 +32,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
     let secrets = Secrets::read(&args.ask.nodes)?;
     block_on(async {
         let (mut found, mut exit) = (Vec::new(), Exit::SUCCESS);
-        for group in &groups {
-            let mut observer = Observer::start(&args.ask, &secrets, group, Fencing::Off)?;
+        for group in groups {
+            let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
             observer.connect_all(&args.ask).await;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
