@@ -475,10 +475,7 @@ fn a_probe_ends_two_handshakes_in_a_row_unless_the_last_one_was_slow() {
     for (first_took, probes) in [(0, 2), (1_500, 1)] {
         let mut wire = greeting(config(1));
         wire.now = at(first_took);
-        wire.receive(HELLO);
-        wire.sent();
-        wire.receive(&info(RUN));
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+        wire.answer_handshake(&info(RUN));
         wire.break_off("reset");
         for start in (1..=probes).map(|it| it * 3_000) {
             wire.to(at(start));

@@ -4,7 +4,7 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 
-use crate::support::{outcome, quorlock};
+use crate::support::{Outcome, outcome, quorlock};
 
 /// The shards `even` and `odd`, with two servers each. The number at the end of a key selects the shard.
 fn shards() -> ([Fleet; 2], [String; 2]) {
@@ -91,16 +91,19 @@ fn the_environment_names_them_too() {
     assert!(both.stderr.contains("are both set"), "{}", both.stderr);
 }
 
+/// Runs `quorlock` with these shards in its environment.
+fn on_shards(shards: &str, arguments: &[&str]) -> Outcome {
+    let mut command = quorlock();
+    command.env("QUORLOCK_SHARDS", shards).args(arguments);
+    outcome(command)
+}
+
 #[test]
 fn list_shows_a_lock_once_if_two_shards_share_its_server() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    let ask = |arguments: &[&str]| {
-        let mut command = quorlock();
-        let shards = format!("a={0} b={0}", fleet[0].url());
-        command.env("QUORLOCK_SHARDS", shards).args(arguments);
-        outcome(command)
-    };
+    let shards = format!("a={0} b={0}", fleet[0].url());
+    let ask = |arguments: &[&str]| on_shards(&shards, arguments);
     assert_eq!(ask(&["run", "--every", "1h", "job", "true"]).code(), 0);
     let list = ask(&["list"]);
     assert_eq!(list.stdout.lines().count(), 1, "{}", list.stdout);
@@ -111,12 +114,8 @@ fn list_shows_a_lock_once_if_two_shards_share_its_server() {
 fn list_does_not_call_a_lock_blocked_if_shards_share_some_servers() {
     let _turn = turn::take();
     let fleet = Fleet::start(2);
-    let ask = |arguments: &[&str]| {
-        let mut command = quorlock();
-        let shards = format!("a={0} b={0},{1}", fleet[0].url(), fleet[1].url());
-        command.env("QUORLOCK_SHARDS", shards).args(arguments);
-        outcome(command)
-    };
+    let shards = format!("a={0} b={0},{1}", fleet[0].url(), fleet[1].url());
+    let ask = |arguments: &[&str]| on_shards(&shards, arguments);
     let job = ["run", "--shard-by=modulo", "--every=1h", "job-0", "true"];
     assert_eq!(ask(&job).code(), 0);
     for placement in ["modulo", "rendezvous", "slot"] {

@@ -205,14 +205,16 @@ fn a_repeated_signal_is_passed_on_each_time() {
     wait_for_death(quorlock);
 }
 
+/// A step that notes each `SIGTERM` in the file `got`, and runs until the file `ready` is gone.
+const NOTES_TERM: &str =
+    "trap 'echo TERM >> got' TERM; touch got ready; while [ -e ready ]; do sleep 0.01; done";
+
 /// The keeper sends `SIGTERM` to the steps of a script that was killed. The witness must not take that for a signal to the job.
 #[test]
 fn a_signal_is_passed_on_after_the_keeper_has_sent_its_own() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let step =
-        "trap 'echo TERM >> got' TERM; touch got ready; while [ -e ready ]; do sleep 0.01; done";
-    fs::write(shell.marks().path("step"), step).unwrap();
+    fs::write(shell.marks().path("step"), NOTES_TERM).unwrap();
     // the witness needs some time to start
     let script = "sh step & until [ -e ready ]; do sleep 0.01; done; sleep 0.3; kill -9 $$";
     let quorlock = shell.run(&fleet[0], &["--kill-after", "1m"], script);
@@ -230,9 +232,7 @@ fn a_step_gets_the_signal_for_its_job_once() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let shell = Shell::start(Marks::new());
-    let step =
-        "trap 'echo TERM >> got' TERM; touch got ready; while [ -e ready ]; do sleep 0.01; done";
-    fs::write(shell.marks().path("step"), step).unwrap();
+    fs::write(shell.marks().path("step"), NOTES_TERM).unwrap();
     // the script dies only after the first signal has arrived, so that the two do not merge
     let script = "echo $$ > pid; trap : TERM; sh step & until [ -s got ]; do sleep 0.01; done
         trap - TERM; kill $$";

@@ -88,13 +88,18 @@ impl Wire {
         let mut wire = Self::new(config);
         wire.connect();
         assert!(wire.sent().contains("HELLO"));
-        wire.receive(HELLO);
-        wire.sent();
-        wire.receive(info);
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
+        wire.answer_handshake(info);
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.events();
         wire
+    }
+
+    /// Answers `HELLO` and the rest of the handshake, for a server that says this about itself.
+    pub(crate) fn answer_handshake(&mut self, info: &str) {
+        self.receive(HELLO);
+        self.sent();
+        self.receive(info);
+        self.receive(&"+OK\r\n".repeat(script::ALL.len()));
     }
 
     /// A ready client with fencing. Its server has a clock and can raise a score, so the client takes free locks without a script.
