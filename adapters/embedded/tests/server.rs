@@ -338,8 +338,10 @@ fn blocking_in(phase: &str) -> Mistake {
 
 #[test]
 fn a_loop_that_leaves_out_a_node_is_noticed() {
-    let mistake = try_with(|_, node| node < 2, |_, _| Ok(())).unwrap_err();
-    assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
+    for used in [1, 2] {
+        let mistake = try_with(|_, node| node < used, |_, _| Ok(())).unwrap_err();
+        assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
+    }
 }
 
 #[test]
