@@ -353,7 +353,7 @@ fn best(named: &BTreeMap<usize, NamedPrimary>) -> Option<(&usize, &NamedPrimary)
     named.iter().min_by_key(|(_, it)| Reverse(rank(it, named)))
 }
 
-/// How much the sentinels speak for a primary. The fields count in their order.
+/// How well the answers of the sentinels support a primary. Ranks are compared field by field, in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// The epoch of the primary, if those of all named primaries are known.

@@ -1,6 +1,6 @@
 //! The locks of one client that want the same key. The lock at the front asks the nodes for the key, or holds it. The others wait
 //! behind it, in the order of their requests. Under overload, the newest one may go first. A single try and an adoption do not
-//! wait in the queue: they ask the nodes at once.
+//! wait in this queue.
 //!
 //! So if a hundred tasks of a program wait for one lock, the nodes have as much work as with a single task. A key gets its queue
 //! when a second lock wants it, when a lock subscribes to its releases, or when the client asks for it right after its own
