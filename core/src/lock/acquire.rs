@@ -421,7 +421,9 @@ impl Acquisition {
             return NodeSet::EMPTY;
         }
         let claim = round.claim(ttl, None);
-        let to = cx.nodes.without_script(cx.now, asked, claim.token);
+        let to = cx
+            .nodes
+            .without_script(cx.now, cx.config.max_ttl, asked, claim.token);
         round.scriptless = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
         let command = |to, instruction| {

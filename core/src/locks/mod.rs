@@ -38,6 +38,7 @@ use crate::lock::lease::Lease;
 use crate::lock::release::PendingRelease;
 use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::server_info::ClockSample;
 use crate::owner::Owner;
 use crate::request::{
     AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock, check_keys,
@@ -47,7 +48,7 @@ use crate::time::{Instant, Ttl};
 use crate::token::Fencing;
 use crate::util::slab::{Id, Slab};
 use crate::util::timers::Timers;
-use crate::wire::command::{Command, CommandId};
+use crate::wire::command::{Command, CommandId, NodeOptions};
 use crate::wire::reply::{AcquireReply, Answer, CommandError, ExtendReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -341,6 +342,20 @@ impl Locks {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closing == Closing::Done
+    }
+
+    /// How to encode a command for one node. This may change with each connection.
+    #[must_use]
+    pub fn options(&self, node: NodeId, command: &Command) -> NodeOptions {
+        self.cx.nodes.options(&self.cx.config, node, command)
+    }
+
+    /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
+    pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
+        let now = self.advance(now);
+        if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
+            self.on_node_change(node, None);
+        }
     }
 
     /// A node has answered a command, or will not answer it any more.

@@ -12,11 +12,9 @@ use crate::lock::lease::Lease;
 use crate::nodes::NodeState;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::nodes::server_info::ClockSample;
-use crate::owner::Owner;
 use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, CommandId, Instruction, NodeOptions, Operation};
+use crate::wire::command::{CommandId, Operation};
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
 
@@ -133,50 +131,6 @@ impl Locks {
             self.queues
                 .end_subscription(&mut self.table, &mut self.cx, queue, node);
         }
-    }
-
-    /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
-    pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
-        let now = self.advance(now);
-        if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
-            self.on_node_change(node, None);
-        }
-    }
-
-    /// How to encode a command for one node. This may change with each connection.
-    #[must_use]
-    pub fn options(&self, node: NodeId, command: &Command) -> NodeOptions {
-        let known = self.cx.nodes.options(node).copied();
-        let mut options = known.unwrap_or_else(|| NodeOptions::new(&self.cx.config));
-        match &command.instruction {
-            Instruction::Arm
-            | Instruction::Clock
-            | Instruction::RaiseCounter(_)
-            | Instruction::Set(_) => {}
-            Instruction::Acquire(claim)
-            | Instruction::HandOver { to: claim, .. }
-            | Instruction::Repair(claim) => {
-                // A mark always gets a deadline if the node's clock is known. The process often exits right after it sends a
-                // mark, so it can't use `CLIENT KILL` to stop a frozen server from running the command late.
-                let is_mark = claim.owner == Owner::DONE;
-                let clock = if is_mark {
-                    self.cx.nodes.clock(node)
-                } else {
-                    self.cx.nodes.clock_for_deadlines(node)
-                };
-                options.not_after = clock.map(|clock| clock.at_least(claim.deadline));
-                // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
-                if command.operation() == Operation::Repair || is_mark {
-                    options.incarnation = None;
-                }
-            }
-            Instruction::Extend { .. }
-            | Instruction::Inspect
-            | Instruction::Release { .. }
-            | Instruction::Subscribe
-            | Instruction::Unsubscribe => options.incarnation = None,
-        }
-        options
     }
 
     /// Why a node does not vote for new locks at present, or `None` if it votes.

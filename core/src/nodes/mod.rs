@@ -13,15 +13,16 @@ use core::time::Duration;
 use clock::{ServerClock, lower_median};
 use id::{MAX_NODES, NodeId, NodeSet};
 use problem::Problem;
-use quarantine::{QuarantineCause, QuarantineTerm};
+use quarantine::{QuarantineCause, QuarantineTerm, RestartCheck};
 use server_info::{RunId, ServerInfo};
 
 use crate::config::Config;
 use crate::event::Warning;
-use crate::time::Instant;
+use crate::owner::Owner;
+use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lead};
 use crate::util::timers::Timers;
-use crate::wire::command::NodeOptions;
+use crate::wire::command::{Command, Instruction, NodeOptions};
 use crate::wire::reply::CommandError;
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -97,8 +98,6 @@ struct NodeEntry {
     /// Why the connection does not accept commands, if it does not.
     problem: Option<Problem>,
     trust: Trust,
-    /// How commands are encoded for this connection.
-    options: NodeOptions,
     /// What the server has reported about itself, while it is connected.
     info: Option<ServerInfo>,
     /// The error of the server, if it answered the last renewal or release with one.
@@ -130,11 +129,10 @@ struct NodeEntry {
 
 impl NodeEntry {
     /// A node that is being connected.
-    const fn new(config: &Config) -> Self {
+    const fn new() -> Self {
         Self {
             problem: Some(Problem::Connecting),
             trust: Trust::Trusted,
-            options: NodeOptions::new(config),
             info: None,
             last_error: None,
             refusal: None,
@@ -158,16 +156,16 @@ impl Nodes {
         Self {
             members: all,
             awaited: all,
-            entries: all.iter().map(|_| NodeEntry::new(config)).collect(),
+            entries: all.iter().map(|_| NodeEntry::new()).collect(),
             ..Self::default()
         }
     }
 
     /// Adds a node that is being connected. `None` if there is no room for another node.
-    pub(crate) fn add(&mut self, config: &Config) -> Option<NodeId> {
+    pub(crate) fn add(&mut self) -> Option<NodeId> {
         let free = NodeSet::first(MAX_NODES).difference(self.members);
         let node = free.iter().next()?;
-        let new = NodeEntry::new(config);
+        let new = NodeEntry::new();
         match self.entries.get_mut(node.index()) {
             Some(entry) => *entry = new,
             None => self.entries.push(new),
@@ -274,9 +272,45 @@ impl Nodes {
         entry.is_some_and(|entry| entry.trust != Trust::Trusted)
     }
 
-    /// How commands are encoded for a node.
-    pub(crate) fn options(&self, node: NodeId) -> Option<&NodeOptions> {
-        self.entries.get(node.index()).map(|entry| &entry.options)
+    /// How a command is encoded for a node.
+    pub(crate) fn options(&self, config: &Config, node: NodeId, command: &Command) -> NodeOptions {
+        let (claim, grants) = match &command.instruction {
+            Instruction::Arm => (None, true),
+            Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. } => {
+                (Some(claim), claim.owner != Owner::DONE)
+            }
+            Instruction::Repair(claim) => (Some(claim), false),
+            Instruction::Clock
+            | Instruction::Extend { .. }
+            | Instruction::Inspect
+            | Instruction::RaiseCounter(_)
+            | Instruction::Release { .. }
+            | Instruction::Set(_)
+            | Instruction::Subscribe
+            | Instruction::Unsubscribe => (None, false),
+        };
+        let not_after = claim.and_then(|claim| {
+            // A mark always gets a deadline if the node's clock is known. The process often exits right after it sends a mark, so
+            // it can't use `CLIENT KILL` to stop a frozen server from running the command late.
+            let clock = if claim.owner == Owner::DONE {
+                self.clock(node)
+            } else {
+                self.clock_for_deadlines(node)
+            };
+            Some(clock?.at_least(claim.deadline))
+        });
+        // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
+        let must_be_armed = grants && config.restart_check == RestartCheck::Strict;
+        let entry = self.entries.get(node.index());
+        let info = entry.and_then(|entry| entry.info.as_ref());
+        NodeOptions {
+            incarnation: entry
+                .filter(|_| must_be_armed)
+                .and_then(|it| it.incarnation),
+            max_ttl: config.max_ttl,
+            not_after,
+            sharded: config.cluster.is_some() || info.is_some_and(|info| info.in_cluster),
+        }
     }
 
     pub(crate) fn info(&self, node: NodeId) -> Option<&ServerInfo> {
@@ -350,17 +384,15 @@ impl Nodes {
     pub(crate) fn without_script(
         &self,
         now: Instant,
+        max_ttl: Ttl,
         nodes: NodeSet,
         token: Option<FencingToken>,
     ) -> NodeSet {
         let takes = |token: FencingToken, node| {
-            let entry = self.entries.get(NodeId::index(node));
-            entry.is_some_and(|entry| {
-                let lead = longest_lead(entry.options.max_ttl);
-                entry.clock.as_ref().is_some_and(|clock| {
-                    let is_recent = clock.age(now) <= Duration::from_micros(lead);
-                    is_recent && token.get() <= clock.at_least(now) + lead
-                })
+            let lead = longest_lead(max_ttl);
+            self.clock(node).is_some_and(|clock| {
+                let is_recent = clock.age(now) <= Duration::from_micros(lead);
+                is_recent && token.get() <= clock.at_least(now) + lead
             })
         };
         let nodes = nodes.intersection(self.scriptless).iter();

@@ -16,23 +16,11 @@ use crate::lock::fairness::Fairness;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Instruction, NodeOptions};
+use crate::wire::command::{Command, Instruction};
 use crate::wire::reply::{ArmReply, CommandError};
 
 /// The pause after an error before the client asks again whether a node is armed.
 const ARM_AGAIN: Duration = Duration::from_millis(500);
-
-impl NodeOptions {
-    /// The options of a node that is not connected yet.
-    pub(crate) const fn new(config: &Config) -> Self {
-        Self {
-            incarnation: None,
-            max_ttl: config.max_ttl,
-            not_after: None,
-            sharded: config.cluster.is_some(),
-        }
-    }
-}
 
 impl Nodes {
     /// Decides whether the node of a new connection may vote. The clock of this node may show that clocks are wrong, or right
@@ -54,10 +42,6 @@ impl Nodes {
             && !is_strict
             && config.fairness == Fairness::Off
             && config.replication.is_none();
-        if let Some(entry) = self.entries.get_mut(node.index()) {
-            entry.options.incarnation = info.run_id.filter(|_| is_strict);
-            entry.options.sharded = in_cluster;
-        }
         let can_take = info.can_kill && info.can_raise_scores;
         put(&mut self.scriptless, node, is_scriptless && can_take);
         let replaced = self.begin_incarnation(now, config, node, info.run_id);
