@@ -85,29 +85,36 @@ impl AcquireRequest {
 
     /// Checks the request, before any node is asked.
     pub(crate) fn check(&self, config: &Config) -> Result<(), RequestError> {
-        let keys = &self.keys;
-        check_keys(config, keys)?;
+        check_keys(config, &self.keys)?;
         if let Some(place_ttl) = self.fairness.and_then(Fairness::short_place_ttl) {
             return Err(RequestError::PlaceTooShort { place_ttl });
         }
-        let (count, max) = (keys.len(), config.limits.most_keys());
+        if self.keys.are_several() {
+            self.check_several_keys(config)?;
+        }
+        Ok(check_ttl(config, self.ttl)?)
+    }
+
+    /// Checks whether these keys can be one lock.
+    fn check_several_keys(&self, config: &Config) -> Result<(), RequestError> {
+        let (count, max) = (self.keys.len(), config.limits.most_keys());
         if count > max {
             return Err(RequestError::TooManyKeys { count, max });
         }
-        if keys.are_several() && self.adopts.is_some() {
+        if self.adopts.is_some() {
             return Err(RequestError::SeveralDetached);
         }
-        if keys.are_several() && self.place_ttl(config).is_some() {
+        if self.place_ttl(config).is_some() {
             return Err(RequestError::SeveralInQueues);
         }
         if config.cluster.is_some() {
-            let first = HashSlot::of(keys.first());
-            let mut slots = keys.iter().map(|key| HashSlot::of(key));
+            let first = HashSlot::of(self.keys.first());
+            let mut slots = self.keys.iter().map(|key| HashSlot::of(key));
             if let Some(other) = slots.find(|slot| *slot != first) {
                 return Err(RequestError::CrossSlot { first, other });
             }
         }
-        Ok(check_ttl(config, self.ttl)?)
+        Ok(())
     }
 }
 

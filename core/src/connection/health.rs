@@ -349,9 +349,8 @@ impl Link {
 
     /// Whether a stalled node has answered enough to be used again.
     pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
-        let since = self.session.waiting_since();
-        self.phase == LinkPhase::Stalled
-            && since.is_none_or(|at| at + self.stall_after(timing) > now)
+        let is_recent = |at| at + self.stall_after(timing) > now;
+        self.phase == LinkPhase::Stalled && self.session.waiting_since().is_none_or(is_recent)
     }
 
     /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer

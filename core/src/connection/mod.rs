@@ -13,7 +13,7 @@ use alloc::collections::VecDeque;
 use core::fmt;
 
 use bytes::{Buf, BytesMut};
-use quorlock_resp::{DecodeErrorKind, DecodeLimits, Decoder, Value};
+use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Decoder, Value};
 
 pub use handshake::SessionError;
 use handshake::{Handshake, Identity, Needs};
@@ -210,14 +210,10 @@ impl<T> Session<T> {
         let mut consumed = 0;
         let result = loop {
             let rest = input.get(consumed..).unwrap_or_default();
-            let has_answered = self.has_answered();
             let reply = match self.decoder.decode(rest) {
                 Ok(Some(reply)) => reply,
                 Ok(None) => break Ok(()),
-                Err(error) if error.kind() == DecodeErrorKind::Type && !has_answered => {
-                    break Err(OtherServer::of(rest).into());
-                }
-                Err(error) => break Err(error.into()),
+                Err(error) => break Err(self.explain(error, rest)),
             };
             consumed += reply.len();
             if reply.is_push() {
@@ -335,6 +331,15 @@ impl<T> Session<T> {
     #[must_use]
     pub const fn info(&self) -> &ServerInfo {
         &self.info
+    }
+
+    /// The error for `input` that is not RESP. If it is the first answer, the server speaks another protocol.
+    fn explain(&self, error: DecodeError, input: &[u8]) -> SessionError {
+        if error.kind() == DecodeErrorKind::Type && !self.has_answered() {
+            OtherServer::of(input).into()
+        } else {
+            error.into()
+        }
     }
 
     /// Whether the server has answered anything on this connection.
