@@ -90,7 +90,7 @@ impl KeyQueues {
         let keys = queue.key.clone().into();
         let voters = cx.group(&keys, cx.nodes.granting).voters;
         let to = voters
-            .intersection(cx.nodes.can_push)
+            .intersection(cx.nodes.can_push())
             .difference(queue.subscribed_on.union(self.refusing));
         if to.is_empty() {
             return false;
@@ -127,8 +127,7 @@ impl KeyQueues {
 
     /// A connection is established. Renews all subscriptions, if the node can send messages.
     pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
-        if cx.nodes.info(node).is_some_and(|info| info.pushes) {
-            cx.nodes.can_push.insert(node);
+        if cx.nodes.can_push().contains(node) {
             self.refusing.remove(node);
             for id in self.subscribed.clone() {
                 self.subscribe_queue(locks, cx, id);
@@ -138,7 +137,6 @@ impl KeyQueues {
 
     /// A connection has ended, and its subscriptions with it.
     pub(super) fn end_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
-        cx.nodes.can_push.remove(node);
         for id in self.queues.ids() {
             self.end_subscription(locks, cx, id, node);
         }

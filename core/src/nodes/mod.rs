@@ -76,8 +76,6 @@ pub(crate) struct Nodes {
     pub(crate) granting: NodeSet,
     /// Nodes that grant a free lock without a script.
     pub(crate) scriptless: NodeSet,
-    /// Nodes that can send a message when a lock is free.
-    pub(crate) can_push: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
@@ -183,7 +181,6 @@ impl Nodes {
             &mut self.responsive,
             &mut self.granting,
             &mut self.scriptless,
-            &mut self.can_push,
             &mut self.awaited,
             &mut self.late,
             &mut self.missed_round,
@@ -317,6 +314,18 @@ impl Nodes {
         self.entries.get(node.index())?.info.as_ref()
     }
 
+    /// Nodes that can send a message when a lock is free.
+    pub(crate) fn can_push(&self) -> NodeSet {
+        self.filter(self.connected, |it| {
+            it.info.as_ref().is_some_and(|info| info.pushes)
+        })
+    }
+
+    fn filter(&self, nodes: NodeSet, keeps: impl Fn(&NodeEntry) -> bool) -> NodeSet {
+        let is_kept = |node: &NodeId| self.entries.get(node.index()).is_some_and(&keeps);
+        nodes.iter().filter(is_kept).collect()
+    }
+
     /// Notes the answer of a node to a renewal or a release.
     pub(crate) fn note_error(&mut self, node: NodeId, error: Option<&CommandError>) {
         let error = error.and_then(CommandError::server);
@@ -440,11 +449,7 @@ impl Nodes {
 
     /// Nodes that may still have one of our keys, or lack a mark, although the release has ended.
     pub(crate) fn unconfirmed(&self, now: Instant) -> NodeSet {
-        let is_unconfirmed = |node: &NodeId| {
-            let entry = self.entries.get(node.index());
-            entry.is_some_and(|entry| entry.unconfirmed_until > now)
-        };
-        self.members.iter().filter(is_unconfirmed).collect()
+        self.filter(self.members, |it| it.unconfirmed_until > now)
     }
 
     /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more.
@@ -585,11 +590,7 @@ impl Nodes {
 
     /// The nodes that do not vote only because their clocks differ from those that are known so far.
     pub(crate) fn with_suspect_clocks(&self) -> NodeSet {
-        let is_suspect = |node: &NodeId| {
-            let entry = self.entries.get(node.index());
-            entry.is_some_and(|entry| entry.suspect_clock.is_some())
-        };
-        self.connected.iter().filter(is_suspect).collect()
+        self.filter(self.connected, |it| it.suspect_clock.is_some())
     }
 
     /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
