@@ -21,6 +21,9 @@ const LATE: Duration = Duration::from_millis(200);
 /// host that waits for a job gives an inspection one second, so this must be less.
 const DISTANT: Duration = Duration::from_millis(800);
 
+/// The result of a node that has not answered in time.
+const SILENT: CommandError = CommandError::NotSent(Problem::Silent);
+
 /// The inspections that some nodes have not answered yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
@@ -78,7 +81,9 @@ impl Inspections {
         cx.send(command(id, pending, keys));
         let timeout = cx.now + cx.config.timing.round_timeout;
         self.open.set_timer(id, timeout);
-        self.settle(cx, id);
+        if pending.is_empty() {
+            self.report(cx, id, &SILENT);
+        }
     }
 
     pub(super) fn on_answer(
@@ -93,10 +98,10 @@ impl Inspections {
         {
             let found = &mut inspection.found;
             found.nodes.push((node, answer));
-            if inspection.purpose == InspectFor::Mark
-                && (found.lacks_mark() || matches!(found.holder(), Holder::Done(_)))
-            {
-                return self.give_up(cx, id, &CommandError::NotSent(Problem::Silent));
+            let knows_mark = inspection.purpose == InspectFor::Mark
+                && (found.lacks_mark() || matches!(found.holder(), Holder::Done(_)));
+            if knows_mark || inspection.pending.is_empty() {
+                return self.report(cx, id, &SILENT);
             }
             let answers = found.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
             let mut owners = answers.map(|it| &it.owner);
@@ -109,7 +114,6 @@ impl Inspections {
                 let round_ends = inspection.asked + cx.config.timing.round_timeout;
                 self.open.set_timer(id, until.min(round_ends));
             }
-            self.settle(cx, id);
         }
     }
 
@@ -139,35 +143,24 @@ impl Inspections {
     /// Ends the inspections that are due.
     pub(super) fn on_timeout(&mut self, cx: &mut Context) {
         while let Some(id) = self.open.pop_due(cx.now) {
-            self.give_up(cx, id, &CommandError::NotSent(Problem::Silent));
+            self.report(cx, id, &SILENT);
         }
     }
 
     /// Ends all inspections, because the client ends.
     pub(super) fn close(&mut self, cx: &mut Context) {
         for id in self.open.ids() {
-            self.give_up(cx, id, &CommandError::ConnectionLost);
+            self.report(cx, id, &CommandError::ConnectionLost);
         }
     }
 
-    fn give_up(&mut self, cx: &mut Context, id: Id, error: &CommandError) {
-        if let Some(inspection) = self.open.get_mut(id) {
-            let unanswered = core::mem::take(&mut inspection.pending).iter();
-            let unanswered = unanswered.map(|node| (node, Err(error.clone())));
-            inspection.found.nodes.extend(unanswered);
-            self.settle(cx, id);
-        }
-    }
-
-    /// Reports the answers when they are complete.
-    fn settle(&mut self, cx: &mut Context, id: Id) {
-        if let Some(inspection) = self.open.get_mut(id).filter(|it| it.pending.is_empty()) {
-            let mut nodes = core::mem::take(&mut inspection.found.nodes);
+    /// Ends an inspection. The nodes that have not answered get this error.
+    fn report(&mut self, cx: &mut Context, id: Id, error: &CommandError) {
+        if let Some(Inspection { pending, found, .. }) = self.open.get_mut(id) {
+            let mut nodes = core::mem::take(&mut found.nodes);
+            nodes.extend(pending.iter().map(|node| (node, Err(error.clone()))));
             nodes.sort_unstable_by_key(|(node, _)| *node);
-            cx.emit(Event::Inspected(Inspected {
-                nodes,
-                ..inspection.found
-            }));
+            cx.emit(Event::Inspected(Inspected { nodes, ..*found }));
             self.open.remove(id);
         }
     }
