@@ -340,9 +340,9 @@ impl Lease {
             // the node may have set the key as late as now, so the key may last for a whole lease from now
             Ok(AcquireReply::Granted | AcquireReply::TooFewReplicas { .. }) => {
                 self.confirmed.insert(node);
-                self.keys_last(cx.keys_end(self.ttl));
+                self.note_keys_end(cx);
             }
-            Err(CommandError::ConnectionLost) => self.keys_last(cx.keys_end(self.ttl)),
+            Err(CommandError::ConnectionLost) => self.note_keys_end(cx),
             Ok(_) | Err(CommandError::NotSent(_)) => {
                 let is_taken = matches!(
                     answer,
@@ -422,9 +422,9 @@ impl Lease {
         (Some(AcquireFailure::Contended { free_in }), problems)
     }
 
-    /// Extends the time until which nodes may have our key.
-    fn keys_last(&mut self, until: Instant) {
-        self.keys_end = self.keys_end.max(until);
+    /// Notes that a node may have set or renewed our key just now, so that it may last for a whole lease.
+    fn note_keys_end(&mut self, cx: &Context) {
+        self.keys_end = self.keys_end.max(cx.keys_end(self.ttl));
     }
 
     /// The renewal, if it is not decided yet.
@@ -513,7 +513,7 @@ impl Lease {
     /// Sends the present renewal to these nodes.
     fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, full_text: bool) {
         self.upkeep.renewing = self.upkeep.renewing.union(to);
-        self.keys_last(cx.keys_end(self.ttl));
+        self.note_keys_end(cx);
         cx.renewals.sent(to);
         let (owner, ttl) = (cx.owner(self.owner), self.ttl);
         self.send(cx, Instruction::Extend { owner, ttl }, to, full_text);
@@ -534,7 +534,7 @@ impl Lease {
         let has_won = |it: Renewal| it.outcome == Decision::Won && it.group.voters.contains(node);
         let is_after_quorum = self.upkeep.renewal.is_some_and(has_won);
         if self.attempt != attempt {
-            self.keys_last(cx.keys_end(self.ttl));
+            self.note_keys_end(cx);
             if is_after_quorum && *answer == Ok(ExtendReply::Missing) {
                 // a slow node may never answer before the next renewal
                 self.repair(cx, node.into());
@@ -575,7 +575,7 @@ impl Lease {
         }
         renewal.count(node, reply);
         // the node may have renewed the lease as late as now
-        self.keys_last(cx.keys_end(self.ttl));
+        self.note_keys_end(cx);
         if is_taken
             && let Some(owner) = &self.upkeep.detached
             && !cx.is_deleting(**owner, node)
@@ -704,7 +704,7 @@ impl Lease {
         let nodes = nodes.intersection(cx.nodes.connected);
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
-        self.keys_last(cx.keys_end(self.ttl));
+        self.note_keys_end(cx);
         // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two open repairs, the first could find
         // another owner and remove the node from `may_hold`. The second could then set our key, and we would never release it.
         self.ask_to_repair(cx, nodes.difference(self.upkeep.reloaded), false);
@@ -761,7 +761,7 @@ impl Lease {
             }
             Ok(_) | Err(_) => {}
         }
-        self.keys_last(cx.keys_end(self.ttl));
+        self.note_keys_end(cx);
         self.end_without_quorum(cx);
     }
 
