@@ -25,7 +25,8 @@ use crate::log;
 use crate::runtime::{Runtime, Stream, within};
 use crate::watched::locked;
 
-/// How long the TLS handshake may take. A server without TLS may never answer it.
+/// How long the TLS handshake may take. A server without TLS may never answer it, and the user should learn that before the whole
+/// attempt to connect times out.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The errors of a write after the server has closed the connection.
@@ -173,17 +174,15 @@ impl Tls {
             Some(roots) => builder.with_root_certificates(roots),
             None => builder.with_platform_verifier()?,
         };
-        let config = match &self.identity {
-            Some(identity) => {
-                let mut config = builder.with_client_cert_resolver(Arc::clone(identity));
-                // a resumed session would keep a certificate that was renewed since
-                config.resumption = rustls::client::Resumption::disabled();
-                config
-            }
+        let mut config = match &self.identity {
+            Some(identity) => builder.with_client_cert_resolver(Arc::clone(identity)),
             None => builder.with_no_client_auth(),
         };
+        // A resumed session would keep a certificate that was renewed since. And some servers end each handshake that tries to
+        // resume one, so the client could never connect again.
+        config.resumption = rustls::client::Resumption::disabled();
         if self.ca_file.is_some() {
-            // a kept configuration would also resume the sessions of servers that are no longer trusted
+            // the next connection reads the file again
             return Ok(Arc::new(config));
         }
         Ok(Arc::clone(self.config.get_or_init(|| Arc::new(config))))

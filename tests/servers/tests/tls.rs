@@ -24,6 +24,7 @@ use futures_rustls::rustls::server::WebPkiClientVerifier;
 use futures_rustls::rustls::{RootCertStore, ServerConfig};
 use quorlock_driver::{Backoff, Builder, Client, Problem, Timing, Tls, Verdict};
 use quorlock_tests::certificates::{Certificates, Flaw};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::ports;
@@ -36,7 +37,7 @@ use smol::net::{TcpListener, TcpStream};
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// Only Debian's server supports TLS.
+/// Uses Debian's server, because the one in `QUORLOCK_REDIS_SERVER` may lack TLS.
 fn start(options: &Options) -> Server {
     Server::start(&options.clone().with_binary(Make::Redis7.program().unwrap()))
 }
@@ -113,6 +114,23 @@ fn each_connection_shows_the_present_certificate() {
         std::fs::write(old.path(file), new.read(file)).unwrap();
     }
     block_on(connect().ready(Duration::from_secs(1))).unwrap_err();
+}
+
+/// This server hands out a session, and ends each handshake that tries to resume it.
+#[test]
+fn a_client_connects_again_to_a_server_that_resumes_no_session() {
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = Options::new()
+        .with_line("tls-auth-clients optional")
+        .with_line("tls-session-caching no")
+        .with_line("tls-protocols TLSv1.2");
+    let server = start(&certificates.secure(options, port));
+    let tls = Tls::new().ca(&certificates.read("ca.pem")).unwrap();
+    let url = format!("rediss://127.0.0.1:{port}");
+    let client = build(quorlock_tokio::builder(), &url, tls);
+    let guard = block_on(client.lock("k").acquire_within(SOON)).unwrap();
+    Connection::to(&server).call(&["CLIENT", "KILL", "TYPE", "normal"]);
+    wait_until("a renewal", || block_on(guard.extend(SOON)).is_ok());
 }
 
 /// The caller writes the release itself. The bytes must not stay in rustls because tokio does not let that task write.
