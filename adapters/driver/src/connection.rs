@@ -11,9 +11,10 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
-use quorlock_core::{Conn, Credentials, Output};
+use quorlock_core::{Backoff, Conn, Credentials, Output};
 
 use crate::address::{Address, Lookups};
+use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::target::{NewestPrimary, Target};
 use crate::watched::locked;
@@ -30,8 +31,11 @@ const FORGOTTEN: u64 = 8;
 /// If this many bytes wait to be written, the connection takes no more from the core.
 const OUTPUT_FULL: usize = 64 * 1024;
 
-/// The shortest pause between two requests for new credentials.
-const LOGIN_PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a request for new credentials has failed. No two requests are closer than `first`.
+const LOGIN_PAUSE: Backoff = Backoff {
+    first: Duration::from_millis(200),
+    longest: Duration::from_secs(2),
+};
 
 /// A request for new credentials has failed if it takes longer than this.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
@@ -272,15 +276,19 @@ impl Transport {
         };
         if let (Some(after), Some((provider, runtime))) = (login.renew_after, &self.provider) {
             let (provider, runtime) = (provider.clone(), Arc::clone(runtime));
-            let mut pause = after.clamp(LOGIN_PAUSE, LONGEST_TIMER);
+            let mut pause = after.clamp(LOGIN_PAUSE.first, LONGEST_TIMER);
             self.renewing = Some(Box::pin(async move {
+                let mut failures = 0_u32;
                 loop {
                     runtime.timer(runtime.now() + pause).await;
                     let answer = within(&*runtime, LOGIN_PATIENCE, provider.login()).await;
-                    if let Ok(login) = answer.flatten() {
-                        return login;
+                    match answer.flatten() {
+                        Ok(login) => return login,
+                        Err(error) if failures == 0 => log::login_failed(&error),
+                        Err(_) => {}
                     }
-                    pause = LOGIN_PAUSE;
+                    failures = failures.saturating_add(1);
+                    pause = LOGIN_PAUSE.pause(failures);
                 }
             }));
         }
@@ -423,8 +431,8 @@ impl Flood {
 pub struct Login {
     /// The user name and password.
     pub credentials: Credentials,
-    /// After this time, the connection asks for new credentials. If that fails, it keeps the old ones and soon asks again. `None`
-    /// if the credentials do not expire.
+    /// After this time, the connection asks for new credentials. If that fails, it logs a warning, keeps the old ones, and asks
+    /// again after 0.2 to 2 s. `None` if the credentials do not expire.
     pub renew_after: Option<Duration>,
 }
 

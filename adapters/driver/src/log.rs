@@ -50,6 +50,13 @@ pub(crate) fn loss(keys: &Keys, cause: LostCause) {
     warn!(key = %keys, ?cause, "lock lost");
 }
 
+/// A connection has begun to fail to get new credentials.
+pub(crate) fn login_failed(error: &io::Error) {
+    guarded(
+        || warn!(%error, "credentials not renewed; the connection keeps the old ones and asks again"),
+    );
+}
+
 /// A sentinel has begun to fail while the client is connected to the primary.
 pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
     guarded(|| {

@@ -6,13 +6,15 @@
 )]
 
 use core::cell::Cell;
+use core::sync::atomic::{AtomicU32, Ordering};
 use core::time::Duration;
 use std::io;
 use std::sync::{Mutex, Once};
 use std::thread;
+use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Client, Guard, RestartCheck, Warning};
+use quorlock_driver::{Builder, Client, Credentials, Guard, Login, RestartCheck, Warning};
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::{Fleet, Options, Server};
@@ -38,14 +40,17 @@ impl io::Write for ToLog {
 }
 
 fn logging_client(urls: Vec<String>) -> Client {
+    logging_builder().nodes(urls).unwrap().build().unwrap()
+}
+
+fn logging_builder() -> Builder {
     static START: Once = Once::new();
     START.call_once(|| {
         let log = tracing_subscriber::fmt().with_writer(|| ToLog);
         let log = log.with_env_filter("info,quorlock_driver::calls=debug");
         log.init();
     });
-    let builder = quorlock_tokio::builder().restart_check(RestartCheck::Off);
-    builder.nodes(urls).unwrap().build().unwrap()
+    quorlock_tokio::builder().restart_check(RestartCheck::Off)
 }
 
 /// The lines of the log that have all these words.
@@ -114,6 +119,31 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     let lines = || lines_with(&["WARN", "`deleted`"]);
     wait_until("two warnings", || lines().len() == 2);
     assert!(lines()[0].contains("lease not renewed"), "{:?}", lines());
+}
+
+/// The old credentials still work, so nothing else would warn the operator before they expire.
+#[test]
+fn a_renewal_of_credentials_that_fails_is_reported_once_and_tried_less_often() {
+    static ASKED: AtomicU32 = AtomicU32::new(0);
+    let server = Server::start(&Options::new().with_password("secret"));
+    let builder = logging_builder().logins(|| async {
+        if ASKED.fetch_add(1, Ordering::Relaxed) > 0 {
+            return Err(io::Error::other("the token service is down"));
+        }
+        Ok(Login {
+            credentials: Credentials {
+                username: None,
+                password: "secret".to_owned(),
+            },
+            renew_after: Some(Duration::ZERO),
+        })
+    });
+    let _client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let start = Instant::now();
+    wait_until("five renewals", || ASKED.load(Ordering::Relaxed) > 5);
+    assert!(start.elapsed() > Duration::from_secs(3));
+    let lines = lines_with(&["WARN", "the token service is down"]);
+    assert_eq!(lines.len(), 1, "{lines:?}");
 }
 
 /// The usual subscriber panics if stdout and stderr are a closed pipe.
