@@ -496,7 +496,13 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     for parameter in parameters(url.query) {
         let (name, value) = parameter?;
         match name {
-            "sentinel" => sentinels.push(sentinel(&value)?),
+            "sentinel" => {
+                // a sentinel that is named twice must not have two votes
+                let address = sentinel(&value)?;
+                if !sentinels.contains(&address) {
+                    sentinels.push(address);
+                }
+            }
             "sentinel_user" => username = Some(value),
             "sentinel_password" => password = Some(value),
             _ if password.is_some() && !PARAMETERS.contains(&name) => {
@@ -979,9 +985,19 @@ mod tests {
         assert_eq!(credentials.password, "s@");
     }
 
+    /// It would have two votes.
+    #[test]
+    fn a_sentinel_that_is_named_twice_counts_once() {
+        let twice = parse("redis+sentinel://a/orders?sentinel=A:26379&sentinel=b&sentinel=b");
+        assert_eq!(twice, parse("redis+sentinel://a/orders?sentinel=b"));
+    }
+
     #[test]
     fn what_is_wrong_is_named() {
         for (text, words) in [
+            ("6379", "only a port"),
+            ("redis://:pw@6379/1", "only a port"),
+            ("redis://h?db=&db=1", "must be a number"),
             ("redis+sentinel://a", "the primary's name is missing"),
             ("redis+sentinel:///orders", "the host is missing"),
             ("redis+sentinel://a:0/orders", "from 1 to 65535"),

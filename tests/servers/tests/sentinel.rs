@@ -222,9 +222,12 @@ fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server)) {
     let plain = Options::new();
     let [old, new] = [(); 2].map(|()| Server::start(&plain));
     let (stale, fresh) = (sentinel_of(&old, 1, &plain), sentinel_of(&new, 2, &plain));
-    let far = Proxy::start(fresh.address());
-    far.switch_both(Link::Delay(Duration::from_millis(250)));
-    let others = vec![format!("sentinel={}", far.address()); others].join("&");
+    let far: Vec<_> = (0..others).map(|_| Proxy::start(fresh.address())).collect();
+    let mut others = String::new();
+    for proxy in &far {
+        proxy.switch_both(Link::Delay(Duration::from_millis(250)));
+        others = format!("{others}&sentinel={}", proxy.address());
+    }
     let url = format!("redis+sentinel://{}/orders?{others}", stale.address());
     test(client_of(&url), &new);
 }
@@ -337,11 +340,16 @@ fn a_client_waits_a_second_for_frozen_sentinels() {
     let _turn = turn::take();
     let plain = Options::new();
     let primary = Server::start(&plain);
-    let [sentinel, frozen] = [(); 2].map(|()| sentinel_of(&primary, 1, &plain));
-    frozen.pause();
-    let (first, frozen) = (sentinel.address(), frozen.address());
-    let url = format!("redis+sentinel://{first}/orders?sentinel={frozen}&sentinel={frozen}");
+    let sentinels = [(); 3].map(|()| sentinel_of(&primary, 1, &plain));
+    let url = url_with_two_frozen(&sentinels);
     smol::block_on(client_of(&url).ready(Duration::from_secs(3))).unwrap();
+}
+
+/// Freezes all sentinels but the first, and returns the URL of all three.
+fn url_with_two_frozen(sentinels: &[Server; 3]) -> String {
+    sentinels.iter().skip(1).for_each(Server::pause);
+    let [first, second, third] = sentinels.each_ref().map(Server::address);
+    format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}")
 }
 
 /// A firewall has forgotten the connection to the primary. A probe through the sentinels would always be too late.
@@ -354,10 +362,8 @@ fn frozen_sentinels_do_not_delay_the_probe_of_a_silent_connection() {
     let port = firewall.address().port();
     let monitor = format!("sentinel monitor orders 127.0.0.1 {port} 2");
     let options = plain.into_sentinel().with_line(monitor);
-    let [sentinel, frozen] = [(); 2].map(|()| Server::start_young(&options));
-    frozen.pause();
-    let (first, frozen) = (sentinel.address(), frozen.address());
-    let url = format!("redis+sentinel://{first}/orders?sentinel={frozen}&sentinel={frozen}");
+    let sentinels = [(); 3].map(|()| Server::start_young(&options));
+    let url = url_with_two_frozen(&sentinels);
     let client = client_of(&url);
     smol::block_on(client.ready(PATIENCE)).unwrap();
     firewall.forget();
