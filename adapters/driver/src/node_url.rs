@@ -190,17 +190,11 @@ const BEFORE_PARAMETER: [char; 4] = ['?', '&', ',', ';'];
 
 /// Whether the text has a parameter with a user name or a password, in our form or in that of another Redis client.
 fn has_login_parameter(text: &str) -> bool {
-    const NAMES: [&str; 6] = [
-        "auth=",
-        "pass=",
-        "password=",
-        "sentinel",
-        "user=",
-        "username=",
-    ];
+    const NAMES: [&str; 5] = ["auth=", "pass=", "password=", "user=", "username="];
     let text = text.to_ascii_lowercase();
     let mut parameters = text.split(BEFORE_PARAMETER).skip(1).map(str::trim_start);
-    parameters.any(|it| NAMES.iter().any(|name| it.starts_with(name)))
+    let is_for_sentinels = |it: &str| it.starts_with("sentinel") && it.contains('=');
+    parameters.any(|it| is_for_sentinels(it) || NAMES.iter().any(|name| it.starts_with(name)))
 }
 
 /// The parts of `[[user]:password@]address[/path][?query]`.
@@ -294,6 +288,9 @@ pub enum UrlFault {
     /// The URL names sentinels, but not the primary.
     #[error("the primary's name is missing: redis+sentinel://HOST/NAME[?sentinel=HOST&..]")]
     NameMissing,
+    /// The host is a number.
+    #[error("the host is missing, and there is only a port: write localhost:PORT")]
+    OnlyPort,
     /// This kind of URL has no such query parameter.
     #[error("unknown parameter `{}`", .0.escape_debug())]
     Parameter(String),
@@ -349,6 +346,7 @@ fn tcp(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     let mut database = url.path.to_owned();
     for parameter in parameters(url.query) {
         match parameter? {
+            ("db", number) if number.is_empty() => return Err(UrlFault::Database),
             ("db", number) if database.is_empty() => database = number,
             ("db", _) => return Err(UrlFault::DatabaseTwice),
             // ignored: the client negotiates the protocol itself
@@ -395,6 +393,9 @@ fn address(text: &str, default_port: u16, tls: Option<Tls>) -> Result<Address, U
     let in_name = |c: char| c.is_alphanumeric() || "-_.:".contains(c);
     if host.is_empty() {
         Err(UrlFault::HostMissing)
+    } else if is_number(&host) && host != "0" {
+        // the system would take the number for an IPv4 address; 0 is a usual name of the local host
+        Err(UrlFault::OnlyPort)
     } else if host.chars().all(in_name) && !host.starts_with('-') {
         Ok(Address::Tcp { host, port, tls })
     } else {
@@ -414,9 +415,7 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
     if path.contains(",/") || path.contains(" /") {
         return Err(UrlFault::List);
     }
-    let names = ["db=", "pass=", "password=", "user="];
-    let is_parameter = |part: &str| names.iter().any(|name| part.starts_with(name));
-    if path.split(['&', ';']).skip(1).any(is_parameter) {
+    if has_login_parameter(path) || path.contains("&db=") || path.contains(";db=") {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
@@ -848,6 +847,9 @@ mod tests {
             ("password=secret:x", "from 1 to 65535"),
             ("redis://[::1]:1:secret", "from 1 to 65535"),
             ("redis://h/0#secret", "must be a number"),
+            ("/run/r.sock,password=secret", "write `?` before"),
+            ("/run/r.sock; Password=secret", "write `?` before"),
+            ("/run/r.sock&auth=secret", "write `?` before"),
         ]);
         "unix:///run/bypass=1/a.sock".parse::<NodeUrl>().unwrap();
     }
@@ -909,6 +911,7 @@ mod tests {
         assert_refused(&[
             ("h:6380,ssl=true,password=top@secret", "as %40"),
             ("h:6380; Password=top@secret", "as %40"),
+            ("h:26379,sentinelPassword=top@secret", "as %40"),
             ("redis://h:6379?auth=top@secret", "as %40"),
             ("redis://h:6379?user=me@secret", "as %40"),
         ]);
@@ -996,6 +999,7 @@ mod tests {
     fn what_is_wrong_is_named() {
         for (text, words) in [
             ("6379", "only a port"),
+            ("6379:6379", "only a port"),
             ("redis://:pw@6379/1", "only a port"),
             ("redis://h?db=&db=1", "must be a number"),
             ("redis+sentinel://a", "the primary's name is missing"),
@@ -1047,12 +1051,15 @@ mod tests {
             );
         }
         for text in [
+            "0:6379",
             "redis:6379",
             "redis/2",
             "/run//redis@6379/r.sock?pass=a:b@c",
             "redis:s3cret@a",
             "redisson:/s3cret@a",
             "redis://:a;b,c@a",
+            "redis://:a;Sentinel9@a",
+            "/run/a,sentinel.sock",
         ] {
             text.parse::<NodeUrl>().unwrap();
         }
