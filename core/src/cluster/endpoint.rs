@@ -3,6 +3,9 @@
 use alloc::boxed::Box;
 use core::fmt;
 
+/// The host of a node that has no `cluster-announce-hostname`, in a cluster that prefers host names. The node may be on any host.
+pub(crate) const UNKNOWN_HOST: &str = "?";
+
 /// The host and the TCP port of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
@@ -21,25 +24,19 @@ impl Endpoint {
         }
     }
 
-    /// The endpoint that a node means by this host and port. An empty host, or `?`, means the node itself, which was reached at
-    /// `asked`: it does not know its own name.
+    /// The endpoint that a node means by this host and port. An empty host means the host of `asked`, which is the node that has
+    /// answered. [`UNKNOWN_HOST`] means no endpoint.
     pub(crate) fn told(host: &str, port: u16, asked: &Self) -> Option<Self> {
-        let host = if Self::is_no_host(host) {
-            &asked.host
-        } else {
-            host
-        };
-        Self::checked(host, port)
-    }
-
-    /// Whether a node writes this if it has no host to announce.
-    pub(crate) fn is_no_host(host: &str) -> bool {
-        matches!(host, "" | "?")
+        match host {
+            "" => Self::checked(&asked.host, port),
+            UNKNOWN_HOST => None,
+            _ => Self::checked(host, port),
+        }
     }
 
     /// The endpoint that a server has named, if it can be one. Its host goes into logs and terminals.
     pub(crate) fn checked(host: &str, port: u16) -> Option<Self> {
-        let is_host = !host.is_empty() && !host.contains(char::is_control);
+        let is_host = (1..=255).contains(&host.len()) && !host.contains(char::is_control);
         (is_host && port != 0).then(|| Self::new(host, port))
     }
 }

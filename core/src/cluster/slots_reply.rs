@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::{Items, Value};
 
-use crate::cluster::endpoint::Endpoint;
+use crate::cluster::endpoint::{Endpoint, UNKNOWN_HOST};
 use crate::cluster::slots::HashSlot;
 use crate::wire::reply::integer;
 
@@ -46,7 +46,7 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
         let first = slot(parts.next()?)?;
         let last = slot(parts.next()?).filter(|last| first <= *last)?;
         let (host, port, id) = node(parts.next()?)?;
-        if Endpoint::is_no_host(host) {
+        if host.is_empty() {
             hostless.entry(port).or_default().insert(id);
         }
         ranges.push((first, last, host, port));
@@ -56,7 +56,7 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
             .extend(parts.filter_map(node).map(|(_, _, id)| id.into()));
     }
     for (first, last, host, port) in ranges {
-        let is_shared = Endpoint::is_no_host(host) && hostless.get(&port)?.len() > 1;
+        let is_shared = host.is_empty() && hostless.get(&port)?.len() > 1;
         let primary = Endpoint::told(host, port, asked).filter(|_| !is_shared);
         found.ranges.push(SlotRange {
             first,
@@ -67,7 +67,7 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
     Some(found)
 }
 
-/// Reads `[host, port, id, ..]`. A missing host or id is empty.
+/// Reads `[host, port, id, details]`. A missing host or id is empty. If the host is unknown, uses the IP address in the details.
 fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
     let mut parts = array(entry)?;
     let host = parts.next()?;
@@ -79,7 +79,19 @@ fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
     };
     let port = u16::try_from(integer(parts.next()?)?).ok()?;
     let id = parts.next().and_then(|id| id.as_bytes());
+    let host = match host {
+        UNKNOWN_HOST => parts.next().and_then(ip_address).unwrap_or(host),
+        _ => host,
+    };
     Some((host, port, id.unwrap_or_default()))
+}
+
+fn ip_address(details: Value<'_>) -> Option<&str> {
+    let mut pairs = details.as_pairs()?;
+    pairs
+        .find(|(name, _)| name.as_str() == Some("ip"))?
+        .1
+        .as_str()
 }
 
 /// Unlike [`Value::as_items`], this refuses sets and pushes.
@@ -129,10 +141,30 @@ mod tests {
 
     #[test]
     fn a_node_without_a_name_is_the_one_that_was_asked() {
-        for host in ["$0 ", "$1 ?", "$-1", "_"] {
+        for host in ["$0 ", "$-1", "_"] {
             let reply = format!("*1 *3 :5 :5 *3 {host} :9 $2 id");
             assert_eq!(words(&reply), ["5-5=seed:9"], "{host}");
         }
+    }
+
+    /// Such a node has no `cluster-announce-hostname`. It may be on any host.
+    #[test]
+    fn a_node_with_an_unknown_name_is_at_its_ip_address() {
+        for (details, found) in [
+            ("*2 $2 ip $3 ::1", "5-5=[::1]:9"),
+            ("%2 $1 a $1 b $2 ip $3 ::1", "5-5=[::1]:9"),
+            ("%1 $2 ip $0 ", "5-5=seed:9"),
+            ("%0", "5-5="),
+        ] {
+            let reply = format!("*1 *3 :5 :5 *4 $1 ? :9 $2 id {details}");
+            assert_eq!(words(&reply), [found], "{details}");
+        }
+    }
+
+    #[test]
+    fn a_host_name_has_at_most_255_bytes() {
+        let reply = format!("*1 *3 :5 :5 *3 $256 {} :9 $2 id", "h".repeat(256));
+        assert_eq!(words(&reply), ["5-5="]);
     }
 
     #[test]
