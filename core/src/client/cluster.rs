@@ -123,6 +123,10 @@ impl CoreClient {
         cluster.due = Instant::NEVER;
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
+            // the primaries may be back before the seeds, and a holder can't wait for those
+            if !self.locks.table.holds_lock() {
+                self.make_room(self.dead_nodes());
+            }
             self.find_seeds();
             return;
         };
@@ -226,14 +230,11 @@ impl CoreClient {
             } else if is_first {
                 // Drop dead seeds: each failure to connect would make the next map look outdated. The other seeds stay, because
                 // they may know more.
-                let is_dead = |node: &NodeId| {
-                    self.links
-                        .get(node.index())
-                        .is_some_and(|it| !it.has_connection())
-                };
-                self.retire(others.iter().filter(is_dead).collect());
+                self.retire(others.intersection(self.dead_nodes()));
             }
             whole &= !is_old;
+        } else if has_map {
+            self.make_room(self.nodes().difference(ready));
         }
         if whole && primaries.iter().all(|node| self.is_ready(node)) {
             self.cluster.attempts = 0;
@@ -261,6 +262,25 @@ impl CoreClient {
             .iter()
             .filter(|node| self.is_ready(*node))
             .collect()
+    }
+
+    /// The nodes that wait for their next attempt to connect.
+    fn dead_nodes(&self) -> NodeSet {
+        let is_dead = |node: &NodeId| {
+            let link = self.links.get(node.index());
+            link.is_some_and(|link| !link.has_connection())
+        };
+        self.nodes().iter().filter(is_dead).collect()
+    }
+
+    /// If the client has no room for another node, forgets its map and drops these nodes. Otherwise it would never find a large
+    /// cluster again after all its nodes have got new addresses.
+    fn make_room(&mut self, useless: NodeSet) {
+        if self.nodes().len() == MAX_NODES && !useless.is_empty() {
+            self.cluster.primaries = NodeSet::EMPTY;
+            self.locks.set_slots(SlotMap::new());
+            self.retire(useless);
+        }
     }
 
     fn is_ready(&self, node: NodeId) -> bool {

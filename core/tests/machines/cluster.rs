@@ -131,6 +131,62 @@ fn the_most_seeds_leave_room_for_a_primary() {
     assert!(world.find("a").is_some());
 }
 
+/// A client that knows this many primaries, and is connected to the first one, which has `foo`. Also returns their names.
+fn large_cluster(count: u16) -> (World, Vec<String>) {
+    let mut world = World::new(&["seed"]);
+    world.connect("seed");
+    let names: Vec<_> = (0..count).map(|index| format!("old{index}")).collect();
+    let ranges = (0..).zip(&names).map(|(slot, name)| (slot, slot, &**name));
+    let ranges: Vec<_> = ranges.chain([(count, 16_383, "old0")]).collect();
+    world.tell_slots("seed", &ranges);
+    world.connect("old0");
+    world.to(100);
+    // the client has dropped the seed, so the 64th primary fits in now
+    world.tell_slots("old0", &ranges);
+    (world, names)
+}
+
+/// All nodes of a large cluster get new addresses. The former primaries leave no room for a new one, or even for the seed.
+#[test]
+fn dead_primaries_make_room() {
+    for (count, are_refused) in [(63, true), (63, false), (64, true)] {
+        let (mut world, names) = large_cluster(count);
+        let mut seed = None;
+        for millis in (200..4_000).step_by(100) {
+            world.to(millis);
+            for name in names.iter().filter(|name| are_refused || *name == "old0") {
+                if world.find(name).is_some() {
+                    world.break_off(name);
+                }
+            }
+            if world.find("seed").is_some() {
+                if seed.replace(world.conn("seed")) != Some(world.conn("seed")) {
+                    world.connect("seed");
+                }
+                if world.sent("seed").contains(SLOTS) {
+                    world.receive("seed", &World::slots(&[(0, 16_383, "new")]));
+                }
+            }
+        }
+        assert!(world.find("new").is_some(), "{count}, {are_refused}");
+    }
+}
+
+#[test]
+fn a_holder_keeps_its_primaries_during_an_outage() {
+    let (mut world, names) = large_cluster(64);
+    world.acquire("foo", Wait::Try);
+    world.sent("old0");
+    world.receive("old0", DONE);
+    for millis in (200..4_000).step_by(100) {
+        world.to(millis);
+        for name in &names {
+            world.break_off(name);
+        }
+    }
+    assert_eq!(world.client.voters(b"foo"), Some(world.node("old0").into()));
+}
+
 #[test]
 fn a_node_that_was_not_known_is_connected_and_then_asked() {
     let mut world = World::halves();
