@@ -604,8 +604,8 @@ impl Acquisition {
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
-            // The node has not executed the acquire, so it needs no release. It might answer every release with the same error.
-            Err(CommandError::Refused(error)) if error.precedes_execution() => {
+            // The node has not set our key, so it needs no release. It might answer every release with the same error.
+            Err(CommandError::Refused(error)) if error.precedes_write(&self.request.keys) => {
                 (Vote::Declined, Problem::Server(error))
             }
             Err(CommandError::Refused(error)) => (Vote::Failed, Problem::Server(error)),

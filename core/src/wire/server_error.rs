@@ -6,6 +6,8 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use core::fmt;
 
+use crate::keys::Keys;
+
 /// The most bytes that are kept of a server's error.
 const MESSAGE_MAX: usize = 256;
 
@@ -119,10 +121,10 @@ impl ServerError {
         self.code() == "WRONGTYPE"
     }
 
-    /// Whether the node has certainly not executed the command. An unknown error may come from the middle of a script, or from a
-    /// proxy that has passed the command on.
-    pub(crate) fn precedes_execution(&self) -> bool {
-        self.kind == ErrorKind::Permanent
+    /// Whether the node has certainly set none of these keys. An unknown error may come from the middle of a script, or from a proxy
+    /// that has passed the command on. And a script may set one key, and then find that the user may not write the next one.
+    pub(crate) fn precedes_write(&self, keys: &Keys) -> bool {
+        self.kind == ErrorKind::Permanent && !keys.are_several()
             || matches!(self.code(), "BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN")
     }
 

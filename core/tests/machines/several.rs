@@ -79,6 +79,17 @@ fn a_node_that_lost_one_key_is_repaired_or_released() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
+/// The user may write the first key, but not the second one. The script stops between the two.
+#[test]
+fn a_script_that_fails_is_followed_by_a_release() {
+    let mut world = World::new(1);
+    world.acquire_all(BOTH, Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    let error = "ERR ACL failure in script: No permissions to access a key";
+    world.answer(0, &acquire, crate::support::failed(error));
+    assert_eq!(world.command(Operation::Release).owner, acquire.owner);
+}
+
 #[test]
 fn a_node_that_forgot_the_script_gets_its_text() {
     let mut world = World::new(1);
