@@ -407,7 +407,7 @@ impl fmt::Display for Warning {
             }
             Self::InCluster => {
                 "it belongs to a Redis Cluster, and may have only some of the keys: add --cluster, or set `cluster` \
-                 instead of `nodes`"
+                 instead of `nodes`. Then all URLs must lead to one cluster"
             }
             Self::Refuses(error) => return write!(f, "it has refused a lock: {error}"),
         })

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::join3;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -25,7 +25,7 @@ const CUT_OFF: &str =
 /// Asks all nodes. With `unlock`, it takes the lock away from its holder first. Returns the lines and the exit status.
 ///
 /// # Errors
-/// There are no nodes, or the configuration is not valid.
+/// There are no nodes, the configuration is not valid, or the URLs lead to different clusters.
 pub(crate) fn status(
     args: &AskArgs,
     key: Option<Bytes>,
@@ -66,9 +66,10 @@ pub(crate) fn status(
             lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
-        // both run at the same time, because a slow node may delay either of them until the time is over
-        let ((before, mut refusals), read) = join(probing, reading).await;
-        read?;
+        let seeds = prober.check_seeds(args.wait / 8 * 3);
+        // all run at the same time, because a slow node may delay any of them until the time is over
+        let ((before, mut refusals), read, seeds) = join3(probing, reading, seeds).await;
+        seeds.and(read)?;
         // a node may have begun to vote after the probes have started
         if nodes
             .iter()

@@ -46,7 +46,7 @@ pub enum BuildError {
 pub enum SeedFault {
     /// The URLs of one cluster differ in user, password, database or the use of TLS.
     #[error(
-        "all nodes of a cluster need the same user, password and database, and all or none must use TLS"
+        "all URLs must lead to one cluster: they need the same user, password and database, and all or none must use TLS"
     )]
     Differs,
     /// The URL names sentinels. A cluster has none: it does its own failovers.

@@ -76,6 +76,21 @@ fn whole_cluster(options: Options) -> Server {
     server
 }
 
+/// Each client would use the cluster that answers first.
+#[test]
+fn status_fails_if_the_urls_lead_to_different_clusters() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let status = |urls: &[String]| outcome(quorlock_on("status", urls, &["--cluster"]));
+    let ran = status(&servers.each_ref().map(Server::url));
+    assert_eq!(ran.code(), 64, "{} {}", ran.stdout, ran.stderr);
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+    let other_name = format!("localhost:{}", servers[0].port());
+    let down = format!("127.0.0.1:{}", ports::free());
+    let ran = status(&[servers[0].url(), other_name, down.clone()]);
+    assert_eq!(ran.code(), 0, "{} {}", ran.stdout, ran.stderr);
+    assert!(ran.stderr.contains(&down), "{}", ran.stderr);
+}
+
 /// Locks work for such a user, because the client follows redirects. But it would miss a failover.
 #[test]
 fn a_missing_right_to_read_the_slots_is_named() {
