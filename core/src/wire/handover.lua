@@ -25,13 +25,14 @@ end
 refusal = refusal or refuse_token(1)
 local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
-  local is_shorter = redis.call('PTTL', KEYS[1]) > tonumber(lease)
+  local left = redis.call('PTTL', KEYS[1])
   if released == 1 and ARGV[5] == '' and not adopts then
     -- Out of memory, SET works only after another write. That must not be DEL: while its slot moves, a missing key is refused.
-    redis.call('PEXPIRE', KEYS[1], lease)
+    -- The lease stays as it is, because SET may still fail.
+    redis.call('PEXPIRE', KEYS[1], math.max(left, 1))
   end
   redis.call('SET', KEYS[1], ARGV[1], 'PX', lease)
-  if is_shorter then
+  if left > tonumber(lease) then
     redis.pcall(publish, ARGV[10], 'free')
   end
   return {1, 0, us, released}

@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "98421f9931835ef64ee392aff60b06bb62ed6906",
+    sha: "415623660025dbc5aafb8b5413808bfbda8fe884",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

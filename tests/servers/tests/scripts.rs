@@ -22,6 +22,7 @@ on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
     a_long_value_of_another_program_does_not_end_the_connection,
+    a_mark_that_is_refused_does_not_extend_the_lease,
     a_release_deletes_and_reports_only_our_keys,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
@@ -42,6 +43,18 @@ fn a_long_value_of_another_program_does_not_end_the_connection(plain: &Options) 
     let found = smol::block_on(client.inspect("picture")).unwrap();
     let (owner, left) = ("x".repeat(1_024).into(), None);
     assert_eq!(found.holder, Holder::Held { owner, left });
+}
+
+/// The user loses two rights during a job.
+fn a_mark_that_is_refused_does_not_extend_the_lease(plain: &Options) {
+    let server = Server::start(plain);
+    let mut admin = Connection::to(&server);
+    let client = client(&server.url(), Fencing::On);
+    let guard = smol::block_on(client.lock("job").ttl(PATIENCE).acquire()).unwrap();
+    admin.order(&["ACL", "SETUSER", "default", "-set", "-del"]);
+    let _release = smol::block_on(guard.finish(Duration::from_hours(24)));
+    let left = admin.call(&["PTTL", "job"]).value().as_int().unwrap();
+    assert!(left <= 10_000, "{left} ms");
 }
 
 /// The client uses one script for the release, and none to acquire.
