@@ -33,8 +33,8 @@ pub enum Fairness {
     /// place only when the lock before it in its own client ends. So it can be overtaken once if the key of that lock is deleted, or
     /// if its release must be sent again. Mutual exclusion does not depend on the order.
     Queue {
-        /// How long a place in the queue lasts, at least 10 ms. The waiter renews it two to four times in that time. A crashed
-        /// client can hold up the others for this long.
+        /// How long a place in the queue lasts: at least 10 ms, and on the nodes at most 49 days. The waiter renews its place two
+        /// to four times in each `place_ttl`. A crashed client can hold up the others for this long.
         place_ttl: Duration,
     },
 }
@@ -78,10 +78,9 @@ impl FairQueue {
     /// Appends the waiter, and how many milliseconds its place lasts.
     pub(crate) fn encode_place(self, out: &mut BytesMut) {
         self.encode_waiter(out);
-        encode::bulk_integer(
-            out,
-            i64::try_from(self.place_ttl.as_millis()).unwrap_or(i64::MAX),
-        );
+        // the scripts write the end of a place with 16 digits, so it can't be centuries away
+        let millis = u32::try_from(self.place_ttl.as_millis()).unwrap_or(u32::MAX);
+        encode::bulk_integer(out, millis.into());
     }
 }
 
@@ -159,6 +158,13 @@ mod tests {
     use super::*;
     use crate::owner::ClientId;
     use alloc::string::ToString;
+
+    #[test]
+    fn a_place_without_an_end_lasts_49_days() {
+        let (waiter, place_ttl, mut out) = (None, Duration::MAX, BytesMut::new());
+        FairQueue { waiter, place_ttl }.encode_place(&mut out);
+        assert!(out.ends_with(b"\n4294967295\r\n"), "{out:?}");
+    }
 
     #[test]
     fn texts_have_the_order_of_the_requests() {
