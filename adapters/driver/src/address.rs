@@ -143,8 +143,8 @@ impl Stream for CountedStream {
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
-/// The open lookups for a node and its sentinels. A lookup outlives an attempt to connect, so that the next attempt gets its
-/// result. If the first name server is down, each lookup takes as long as a whole attempt may.
+/// The open lookups for a node and its sentinels. If the first name server is down, a lookup takes 5 s, and the attempt to
+/// connect times out. So the lookup goes on, and the next attempt gets its result.
 #[derive(Clone, Default)]
 pub(crate) struct Lookups {
     open: Arc<Mutex<BTreeMap<(String, u16), Lookup>>>,
@@ -181,7 +181,7 @@ impl Lookups {
             .map_or(0, |it| it.load(Ordering::Relaxed))
     }
 
-    /// Counts the failure of an attempt that began after `before` failures, unless its stream has counted it.
+    /// Counts a failed attempt, unless its stream has counted it already. `before` is the count at the start of the attempt.
     pub(crate) fn note_failure(&self, name: &Address, before: usize) {
         if let Some(failures) = self.counter(name) {
             failures.fetch_max(before.saturating_add(1), Ordering::Relaxed);

@@ -22,10 +22,10 @@ use crate::watched::locked;
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
 const READ_PER_WAKE: usize = 64 * 1024;
 
-/// A node may send this many bytes more than it has received, or twice the largest reply that the core accepts if that is more.
+/// The limit for [`Flood::level`]. If twice the largest reply that the core accepts is more, that is the limit.
 const FLOOD: usize = 2 * 1024 * 1024;
 
-/// While the node sends nothing, its excess falls by this many bytes per microsecond.
+/// While the node sends nothing, [`Flood::level`] falls by this many bytes per microsecond.
 const FORGOTTEN: u64 = 8;
 
 /// If this many bytes wait to be written, the connection takes no more from the core.
@@ -58,10 +58,10 @@ pub(crate) struct Transport {
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
-    /// Set while the core checks whether a silent node still answers. Ready if the node has answered on a second connection, or
-    /// can't be reached.
+    /// Set while the core checks whether a silent node still answers. The future ends when the node answers on a second
+    /// connection, or when that connection fails.
     probing: Option<BoxFuture<'static, io::Result<()>>>,
-    /// Returns new credentials. The timer of the runtime says when they are needed.
+    /// The function that returns new credentials, and the runtime for the timer of their renewal.
     provider: Option<(Provider, Arc<dyn Runtime>)>,
     /// Ready with new credentials, before those of the connection expire.
     renewing: Option<BoxFuture<'static, Login>>,
@@ -85,7 +85,7 @@ pub(crate) struct Transport {
     flood_limit: u64,
 }
 
-/// How many bytes a node has sent beyond those that were written to it.
+/// Notices a node that sends without end. Each byte that is read raises the level. Writes and pauses lower it, but not below 0.
 #[derive(Debug, Default)]
 struct Flood {
     level: u64,
@@ -420,7 +420,7 @@ impl Flood {
         self.level += len as u64;
     }
 
-    /// The node may answer with as many bytes as were written to it.
+    /// A write lowers the level. It earns no credit for later replies.
     const fn wrote(&mut self, len: usize) {
         self.level = self.level.saturating_sub(len as u64);
     }

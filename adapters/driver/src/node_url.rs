@@ -169,8 +169,9 @@ fn is_list(text: &str) -> bool {
     parts.skip(1).any(|other| other.contains("://"))
 }
 
-/// Whether the text is like `eu=rediss://..`, `rediss:/..` or `//:password@host`. The scheme would look like a user name, and the
-/// client would send the password without TLS. Or the URL would look like the path of a socket, which errors show.
+/// Whether the scheme is mistyped. In `eu=rediss://..` and `rediss:/..`, the parser would take it for a user name, and the client
+/// would send the password without TLS. The parser would take `//:password@host` for the path of a socket, and errors would show
+/// the password.
 fn has_broken_scheme(text: &str) -> bool {
     const ENDINGS: [&str; 5] = ["redis", "rediss", "sentinel", "valkey", "valkeys"];
     let lower = text.to_ascii_lowercase();
@@ -306,10 +307,10 @@ pub enum UrlFault {
     /// The port is not a number from 1 to 65,535.
     #[error("the port must be a number from 1 to 65535")]
     Port,
-    /// The query contains an `@`.
+    /// The text before the last `@` has a parameter such as `password=`. So that `@` is probably a part of its value.
     #[error("write `@` in a query as %40")]
     QueryAt,
-    /// The query begins with a `&`.
+    /// A parameter follows the path without a `?`. Or the name of the primary contains `&` or `=`.
     #[error("write `?` before the first parameter, and `&` before the others")]
     QueryMark,
     /// No node has a URL with this scheme.
@@ -576,7 +577,7 @@ fn redacted(url: &str) -> String {
     shown.escape_debug().to_string()
 }
 
-/// The host, if the text behind it can't be a port.
+/// The text before the colon, if the text after it may be a password. That is so if it is not a number, or if the host is empty.
 fn host_before_secret(address: &str) -> Option<&str> {
     let is_ip = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let brackets = address

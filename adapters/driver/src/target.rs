@@ -154,8 +154,8 @@ impl fmt::Display for Target {
 pub struct Sentinels {
     /// The name that the sentinels use for the primary.
     pub name: String,
-    /// The addresses of the sentinels. If they name different primaries with the same epoch, the one that most of them name counts,
-    /// and then the order.
+    /// The addresses of the sentinels. If they name different primaries with the same epoch, the client takes the one that most
+    /// of them name. In a tie, the earlier sentinel in this list decides.
     pub sentinels: Vec<Address>,
     /// The credentials for the sentinels, if they need any.
     pub credentials: Option<Credentials>,
@@ -410,7 +410,8 @@ impl PrimaryWatch {
                     if self.failing.insert(place) {
                         log::sentinel_failed(&error, self.failing.len() == self.answers.len());
                     }
-                    // A lower epoch counts only after `REMEMBERED`. By then, another sentinel may be the first to answer.
+                    // The client accepts a lower epoch only after `REMEMBERED`, and another sentinel may be the first to name it
+                    // then. So note now that this sentinel has given up our primary.
                     is_given_up |= had_named_ours && error.downcast::<LowerEpoch>().is_ok();
                     continue;
                 }

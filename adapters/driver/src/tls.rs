@@ -57,7 +57,8 @@ pub struct Tls {
     ca_file: Option<Arc<PemFiles<RootCertStore, 1>>>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
     server_name: Option<ServerName<'static>>,
-    /// Created for the first connection.
+    /// The configuration for all connections, once it is built. It stays empty with `ca_file`, because each connection then
+    /// builds its own.
     config: Arc<OnceLock<Arc<ClientConfig>>>,
 }
 
@@ -297,7 +298,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| {
-        // errors show the path, which may be a key: PEM text, or base64 of at least 48 bytes
+        // The user may have given the key itself as the path, as PEM text or in base64. The error must not show it.
         let text = path.to_string_lossy();
         let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"+/= \r\n".contains(&it);
         let is_base64 = text.len() >= 64 && path.is_relative() && text.bytes().all(is_allowed);
@@ -308,7 +309,8 @@ fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// Wraps an error of the PEM parser, unless it quotes the text.
+/// Wraps an error of the PEM parser. An error that quotes the PEM text becomes [`TlsError::Lines`], because the text may be a
+/// key.
 fn unquoted(error: pem::Error, wrap: fn(pem::Error) -> TlsError) -> TlsError {
     if let pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } = error {
         return TlsError::Lines;
