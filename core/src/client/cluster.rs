@@ -180,8 +180,8 @@ impl CoreClient {
         let is_first = has_map && cluster.primaries.is_empty();
         let is_newer = has_map && cluster.map_asked_at < sent;
         let is_older = has_map && sent < cluster.map_asked_at;
-        // Accept a map that is newer than ours, even if we have since asked another node. With distant nodes and moving slots, a
-        // later command is always open, so we would otherwise accept no map.
+        // Accept a map that is newer than ours, even if we have since asked another node. If nodes are distant and slots move,
+        // the client always asks again before the answer arrives. Without this rule, it would accept no map.
         let is_superseded = cluster.asked.is_none_or(|(asked, _)| asked != node);
         if is_older || is_superseded && !is_first && !is_newer {
             return;
@@ -219,7 +219,8 @@ impl CoreClient {
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.cluster.map_asked_at = sent;
             self.locks.set_slots(map);
-            // without its connection, such a node owes no answer, and the release goes to the new node
+            // a release waits for the answer of a stalled node; end that connection, so that the release can go to the new
+            // primary
             for node in self.locks.cx.stalled_with_moved_releases() {
                 let why = "it does not answer, and one of its slots has moved";
                 self.cut(node, Problem::Disconnected(why.into()));

@@ -67,7 +67,7 @@ impl Redirects {
         self.count <= MOST
     }
 
-    /// Whether a node has named the node that was asked last. It knows better than our map of the slots.
+    /// Whether the command was redirected. A redirect counts more than our map of the slots.
     pub(crate) const fn any(self) -> bool {
         self.count > 0
     }

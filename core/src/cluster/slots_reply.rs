@@ -28,7 +28,7 @@ pub(crate) struct SlotRange {
 /// What a node knows of its cluster. Empty if it knows no slots.
 #[derive(Debug, Default)]
 pub(crate) struct SlotsReply {
-    /// At most one for each slot.
+    /// At most 16,384 ranges. They may overlap.
     pub(crate) ranges: Vec<SlotRange>,
     /// The ids of all primaries and replicas.
     pub(crate) ids: BTreeSet<Vec<u8>>,

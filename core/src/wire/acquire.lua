@@ -1,7 +1,7 @@
 -- Takes locks that are free, all of them or none.
 -- KEYS: locks [, armed key] [, counters]. ARGV: see claim.lua.
--- {1, 0, us}: granted. {0, pttl, us}: other owners have some; the longest of their leases (-1: one never ends).
--- Others: see claim.lua.
+-- {1, 0, us}: granted. {0, pttl, us}: other owners have some of the keys. pttl is their longest lease, or -1 if a key never expires.
+-- claim.lua describes the other answers.
 -- A key that this owner already has counts as free, and its lease never gets shorter.
 local locks = #ARGV - 6
 local refusal = refuse_command(KEYS[locks + 1])

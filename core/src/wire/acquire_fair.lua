@@ -66,7 +66,7 @@ for at = 1, #text, 78 do
 end
 if #places < 256 then
   places[#places + 1] = waiter .. ':' .. digits
-  -- without room for the place, the answer is the same
+  -- a full server refuses this; the waiter then has no place, but gets the same answer
   redis.pcall('SET', queue, table.concat(places), 'PX', string.format('%.0f', math.ceil((last - us) / 1000)))
 end
 return answer

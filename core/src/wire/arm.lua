@@ -1,6 +1,6 @@
 -- Lets this node vote if it has lost no keys. Otherwise the node must wait until all leases that it may have granted expire.
 -- KEYS: armed key
--- ARGV: run id of the server, longest lease in ms [, '1': vote at once if the node was never armed (an administrator's word)]
+-- ARGV: run id of the server, longest lease in ms [, '1': vote at once if the armed key is missing (`quorlock arm --bootstrap`)]
 -- The armed key holds 'A:<run id>:<ms>' while the node votes, and 'Q:<run id>:<ms>:<since us>' during its quarantine.
 -- {1, 0, us}: it votes. {-1, ms left, us}: quarantine. {-2, ms, us}: it is armed for another longest lease.
 local time = redis.call('TIME')

@@ -1,6 +1,6 @@
 -- The common start of all scripts that give an owner a key.
 -- ARGV: owner, lease in ms, deadline in us by the clock of the server (0: none), text of the armed key ('': not compared),
---   proposed token ('': none), most us that it may be ahead, the counter of each lock
+--   proposed token ('': none), how far the token may be ahead in us, the counter of each lock
 -- The counters are members of a sorted set, which is the last key. Its member 'floor' stands for each counter that it lacks.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]
@@ -28,7 +28,7 @@ local function prune(counters, token)
 end
 
 -- {-4, counter, us}: the token is not above the counters. {-5, counter, us}: it is too far ahead.
--- Otherwise the counters get it.
+-- Otherwise this raises the counters to the token.
 local function refuse_token(locks)
   if ARGV[5] == '' then
     return

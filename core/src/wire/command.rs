@@ -405,7 +405,7 @@ impl Command {
 }
 
 impl NodeOptions {
-    /// Whether one call may release several locks. In a cluster, they may be on several nodes.
+    /// Whether one call may release several locks. A cluster refuses a call whose keys are in different hash slots.
     pub(crate) fn takes_several_releases(&self) -> bool {
         !self.sharded
     }

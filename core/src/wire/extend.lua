@@ -1,7 +1,7 @@
 -- Renews the leases of locks, all of them or none.
 -- KEYS: locks. ARGV: owner, lease in ms.
 -- {1, 0, us}: renewed. {0, 0, us}: some are gone, and no other owner has one.
--- {-1, pttl, us}: other owners have some; the longest of their leases (-1: one never ends).
+-- {-1, pttl, us}: other owners have some of the keys. pttl is their longest lease, or -1 if a key never expires.
 -- A lease is never shortened: an extension that fails on other nodes must not weaken the lock.
 -- A longer lease is written again, because WAIT only counts the replicas of this connection's writes.
 local time = redis.call('TIME')

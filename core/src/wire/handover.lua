@@ -5,7 +5,7 @@
 -- {code, value, us, released}: the answer of acquire.lua, and that of release.lua.
 -- If the new owner is refused without an error, the lock is released all the same, and the waiters are told.
 -- They are also told if the lease gets shorter. Otherwise they would wait for the old lease.
--- In an adoption, the former owner must have the lock, and keeps it where the new one does not get it.
+-- In an adoption, the former owner must have the lock. If the node refuses the new owner, the former owner keeps the lock.
 local holder = redis.call('GET', KEYS[1])
 local released = holder and (holder == ARGV[8] and 1 or -1) or 0
 local adopts, is_mark, lease = ARGV[9] == '1', ARGV[9] == '2', ARGV[2]
@@ -27,7 +27,8 @@ local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   local left = redis.call('PTTL', KEYS[1])
   if released == 1 and ARGV[5] == '' and not adopts then
-    -- Out of memory, SET works only after another write. That must not be DEL: while its slot moves, a missing key is refused.
+    -- A full server accepts SET only after the script has written something else. DEL would not do: while the slot moves, the
+    -- server refuses commands for a missing key.
     -- The lease stays as it is, because SET may still fail.
     redis.call('PEXPIRE', KEYS[1], math.max(left, 1))
   end

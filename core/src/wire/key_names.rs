@@ -55,7 +55,7 @@ pub(crate) fn encode_name(out: &mut BytesMut, key: &[u8], suffix: &[u8]) {
 /// |---|---|---|
 /// | `a{b}` | has a hash tag | `a{b}:quorlock-queue` |
 /// | `job` | has none | `job:quorlock-queue:{job}` |
-/// | `a{b` | has a brace that makes no hash tag, and no tag can follow | `a{b:quorlock-queue:4gQ` |
+/// | `a{b` | has a brace that makes no hash tag, and no tag can follow | `a{b:quorlock-queue:2NX` |
 ///
 /// `ending` is room for the four bytes of the last form.
 fn name_parts<'a>(key: &'a [u8], suffix: &'a [u8], ending: &'a mut [u8; 4]) -> [&'a [u8]; 5] {

@@ -42,7 +42,7 @@ if joins ~= '' and #places < 256 then
 elseif left and #places == 0 then
   redis.call('DEL', KEYS[2])
 elseif left then
-  -- a place that stays ends by itself
+  -- if a full server refuses this, the place of the waiter expires later
   redis.pcall('SET', KEYS[2], table.concat(places), 'KEEPTTL')
 end
 if released == 1 or (left and not holder and first and ARGV[2] < first) then

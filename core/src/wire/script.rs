@@ -39,31 +39,31 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "6d8fe3b313f453298c77f6f25788be97cd67709c",
+    sha: "39f4d18623e01c6291d6021320c6ddcfff6821c3",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "95276fa3dc96251218031bc36aca79915a26cf4d",
+    sha: "31933b8f8053729fae3eb36b08894bfe4e3c8c8d",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
 /// Lets a node vote if it has lost no keys.
 pub const ARM: Script = Script {
-    sha: "b01c311745c073d079bca6747a224b7c9e2f3271",
+    sha: "30a8a4384f06b7278bbc6620d0412d55410a1eef",
     text: include_str!("arm.lua"),
 };
 
 /// Renews the leases of locks, all of them or none.
 pub const EXTEND: Script = Script {
-    sha: "cbde65a5e1f0060dcc19cfeddd8f22978e6b8132",
+    sha: "4b59bb86f97621edf6da905a5721963b6d610750",
     text: include_str!("extend.lua"),
 };
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "415623660025dbc5aafb8b5413808bfbda8fe884",
+    sha: "7c5023a09f20ff983eda7127d8be4627bb054fc5",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 
@@ -81,7 +81,7 @@ pub const RELEASE: Script = Script {
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "3404e7dcba06b662abafee1d503538938aa561d1",
+    sha: "404b83d777299bea427a15d35cfcfcbf65eb2f3f",
     text: include_str!("release_fair.lua"),
 };
 
