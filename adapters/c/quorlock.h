@@ -1,8 +1,9 @@
 /* Distributed locks on Redis and Valkey, for an event loop in C. examples/counter.c has such a loop.
  *
  * The caller reads and writes the sockets, and passes the time to each call. Two threads must not use a client at the
- * same time. All times are in nanoseconds, by one clock that never steps back and goes on while the machine is suspended,
- * such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says so, or if its length is 0.
+ * same time. `now` and `at` are in nanoseconds, and arguments that end in `_ms` are in milliseconds. Use one clock that never
+ * steps back and goes on while the machine is suspended, such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says
+ * so, or if its length is 0.
  *
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
  *
@@ -27,16 +28,16 @@ enum quorlock_what {
     QUORLOCK_WRITE,          /* call quorlock_write for `conn` */
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
-    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, or the servers refuse this client. A server grants
+    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, the servers refuse this client, or you have called quorlock_close.
+    A server grants
                               * nothing in its first 11 s. `quorlock status` shows why a server does not vote */
-    QUORLOCK_LOST,           /* `lock` ends at `at`: stop your work before, then release the lock. `at` is at most
+    QUORLOCK_LOST,           /* `lock` is lost at the time `at`: stop your work by then, and release the lock. `at` is at most
                               * 10 ms ahead, and may have passed. It is 0 if the lock has ended early, for example because
                               * its key was deleted */
-    QUORLOCK_RELEASED,       /* `lock` was released. `at` is UINT64_MAX if no majority of nodes has the key any more.
-                              * It is 0 after QUORLOCK_LOST, or if the release finds the key gone. In both cases,
-                              * another client may have held it during your work. (If a node is silent or a connection
-                              * breaks, the client may not notice a deleted key.) Otherwise too few nodes have answered,
-                              * and the key may stay until `at` */
+    QUORLOCK_RELEASED,       /* `lock` was released, and `at` says how. UINT64_MAX: all is well, and no majority of nodes has the
+    key any more. 0: the lock was lost before the release, so another client may have held it during your work. Any other value:
+    too few nodes have answered, and the key may stay until `at`. The client may miss a loss if a node is silent or a connection
+    breaks */
     QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };
@@ -59,23 +60,26 @@ void quorlock_free(struct quorlock *client);
 /* Sets the user and the password for a node. Call it after quorlock_new for each node that needs a password, before the first
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
- * is NULL, or if a text is not UTF-8. If servers refuse the login and too few others are left, requests for locks fail at
- * once, or after 30 s if an earlier login has succeeded, because the password may be changing.
+ * is NULL, or if a text is not UTF-8. Otherwise it returns 0. If so many servers refuse the login that no majority is left,
+ * requests for locks fail at once. If an earlier login has succeeded, they first wait for 30 s, because the password may be
+ * changing.
  * Requests may still fail for about 2 s after you have set the right password. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
-/* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after any of the functions below.
- * Before you write under a lock, check that the `at` of that QUORLOCK_SLEEP has not passed. If it has, the lock may be
- * lost: call quorlock_timeout, and poll again. */
+/* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after quorlock_login or any of the functions below.
+ * Before you change data that a lock protects, compare the clock with `at` of the last QUORLOCK_SLEEP. If that time has passed,
+ * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and waits for up to `wait_ms`; with UINT64_MAX, without a
- * limit. With 0, the client tries once; that takes up to half of the lease if nodes are silent. A key has 1 to 4,096 bytes,
- * and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of the lock, or UINT64_MAX if the request
- * is not valid or the client is closed: then no output follows. */
+/* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`, or
+ * without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes are
+ * silent. A key has 1 to 4,096 bytes,
+ * and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of the lock. Returns UINT64_MAX if the request
+ * is not valid, the client is closed, or it already has 100,000 locks and requests: then no output follows. */
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,
                           uint64_t wait_ms);
-/* Releases a lock. QUORLOCK_RELEASED follows. If the client does not hold the lock, returns -1, and stops waiting for it.
+/* Releases a lock that was granted, even if it was lost since, and returns 0. QUORLOCK_RELEASED follows. Returns -1 for any other
+ * lock, and cancels its request if that is still waiting.
  * QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if the lock was lost or the request failed before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
 /* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. Only the first call counts. */
@@ -95,7 +99,8 @@ void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);
 void quorlock_disconnected(struct quorlock *client, uint64_t now, uint64_t conn, const char *reason);
-/* Call this when the time of QUORLOCK_SLEEP has come. An earlier call does no harm. */
+/* Call this when the time of QUORLOCK_SLEEP has come, or earlier. First pass all bytes that have arrived to quorlock_received.
+ * Otherwise a command may time out although its answer is there. */
 void quorlock_timeout(struct quorlock *client, uint64_t now);
 
 #ifdef __cplusplus

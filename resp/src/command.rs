@@ -12,10 +12,10 @@ use crate::limits::DecodeLimits;
 use crate::scan::Scanner;
 use crate::tape::Tag;
 
-/// Finds commands at the front of a buffer. A command is an array of bulk strings, which clients send, or a line of words,
-/// which people type and health checks send (`PING\r\n`). A line is split into words as Redis does it; Valkey 9 also
-/// accepts text after a closing quote. Servers do not answer a line with a NUL byte, but this decoder accepts it.
-/// Servers overlook some malformed arrays, such as one with a length below -1; this decoder refuses them.
+/// Finds commands at the front of a buffer. A command is an array of bulk strings, which clients send, or a line of words, which
+/// people type and health checks send (`PING\r\n`). A line is split into words as Redis does it; Valkey 9 also accepts text after
+/// a closing quote. Servers do not answer a line with a NUL byte, but this decoder accepts it. This decoder refuses some
+/// malformed arrays that servers ignore, such as one with a length below -1.
 ///
 /// ```
 /// use bytes::BytesMut;

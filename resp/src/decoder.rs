@@ -43,8 +43,8 @@ impl Decoder {
 
     /// Looks for a complete reply at the front of `input`. `None` if more bytes are needed.
     ///
-    /// This allocates only if the reply has more values than any before it, or more than 131,072. The next call with an
-    /// incomplete reply or an empty `input` frees the memory of such a huge reply.
+    /// The decoder reuses its memory, and allocates only if a reply has more values than any before it. It keeps room for at most
+    /// 131,072 values: it frees the rest in the next call that finds an incomplete reply or an empty `input`.
     ///
     /// # Errors
     /// The bytes are not RESP, or exceed a limit.
@@ -119,8 +119,8 @@ impl Decoder {
         self.scanner.reset();
     }
 
-    /// A measure of the decoder's work: it counts each time that it has read a byte. It reads some bytes again if a frame was
-    /// incomplete. The count is at most twice the number of bytes received, however they were cut.
+    /// How many bytes the decoder has read, for tests of its running time. A byte that it reads again counts again. The count is
+    /// at most twice the number of bytes received, however they were cut.
     #[must_use]
     pub fn examined(&self) -> u64 {
         self.scanner.examined()

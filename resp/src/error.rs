@@ -28,8 +28,8 @@ impl DecodeError {
     /// whole is wrong: for example, it exceeds a limit, or it is a malformed double or big number. It does
     /// not depend on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
     ///
-    /// If a command has a wrong argument or quote, it is 0. For a line of words, it is not a position in the line: the decoder
-    /// turns the line into an array first.
+    /// The position is 0 for the kinds `Argument` and `Quotes`. If a client sends a command as a line of words, the position
+    /// refers to the array that the decoder builds from that line.
     #[must_use]
     pub fn offset(&self) -> usize {
         usize::try_from(self.offset).unwrap_or(usize::MAX)
@@ -47,7 +47,7 @@ impl fmt::Display for DecodeError {
 #[non_exhaustive]
 pub enum DecodeErrorKind {
     /// A command has an argument that is not a bulk string.
-    #[error("a command is an array of bulk strings, or a line of words")]
+    #[error("command with an argument that is not a bulk string")]
     Argument,
     /// A big number has something other than an optional sign and digits.
     #[error("malformed big number")]
@@ -61,7 +61,8 @@ pub enum DecodeErrorKind {
     /// The nesting is deeper than [`DecodeLimits::depth`](crate::DecodeLimits::depth).
     #[error("nesting deeper than the limit `depth`")]
     DepthLimit,
-    /// A double is not a decimal number, `inf`, `-inf` or `nan`, or is too large for an `f64`.
+    /// A double is not a decimal number, `inf`, `-inf` or `nan`. Or it has a form that no server sends, such as `01.5` or `.5`,
+    /// or is too large for an `f64`.
     #[error("malformed double")]
     Double,
     /// There are more elements than [`DecodeLimits::elements`](crate::DecodeLimits::elements).

@@ -14,9 +14,8 @@ use crate::value::Value;
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values and [attributes](Self::attributes) are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. OK, `_`, `$-1`, empty arrays and most small integers need no allocation. Another
-/// short reply has its own allocation, so that a frame that is kept does not keep the whole read buffer alive. A long reply
-/// shares the received bytes.
+/// A frame is 16 bytes long and cheap to move. OK, `_`, `$-1`, empty arrays and most small integers need no allocation. Other
+/// short replies are copied, so that they do not keep the whole read buffer alive. A long reply shares the received bytes.
 #[derive(Clone)]
 pub struct Frame {
     content: Content,
@@ -36,7 +35,7 @@ enum Content {
 // A `Result<Option<Frame>>` is just as short, so it is cheap to return.
 const _: () = assert!(size_of::<Result<Option<Frame>, DecodeError>>() == 16);
 
-/// The most values and bytes of a short reply. All of this is written for each reply, so more room would be slower.
+/// The most values and bytes of a short reply. Each short reply fills arrays of these lengths, so higher limits would be slower.
 const SHORT_ENTRIES: usize = 6;
 const SHORT_BYTES: usize = 78;
 

@@ -25,7 +25,7 @@ pub(crate) enum Tag {
 }
 
 impl Tag {
-    /// Whether entries of this type have children. These are the next `span` entries.
+    /// Whether entries of this type can have children. The next `span` entries are the children and everything below them.
     #[inline]
     pub(crate) const fn is_aggregate(self) -> bool {
         self as u32 >= Self::Array as u32
@@ -47,7 +47,8 @@ impl Tag {
 /// | array or map, complete | number of children | number of all entries below it |
 /// | array or map, incomplete | number of children | see [`TapeEntry::opened`] |
 ///
-/// The number of entries below is stored, and not the index of the next sibling. So each part of a tape is a tape too.
+/// An entry stores how many entries are below it, and no index into the tape. So the children of any entry form a valid tape on
+/// their own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TapeEntry {
     pub(crate) value: u64,

@@ -5,8 +5,8 @@ use core::fmt;
 use crate::iter::{Items, Pairs};
 use crate::tape::{Tag, TapeEntry};
 
-/// One value of a reply. Texts refer to the bytes of the frame, and arrays and maps are iterators over its tape. So nothing
-/// is copied and no tree is built. A value is `Copy`, and as cheap as three slices.
+/// One value of a reply. Texts refer to the bytes of the frame, and arrays and maps are iterators over its tape. So nothing is
+/// copied and no tree is built. A value is `Copy`, and no larger than three slices.
 ///
 /// The three nulls of the protocols (`_`, `$-1` and `*-1`) are all [`Value::Null`]. Texts are bytes, because servers return
 /// what clients have stored, which may not be UTF-8.

@@ -113,7 +113,7 @@ static void store(const char *path, long number) {
         fail(path, strerror(errno));
 }
 
-/* Asks for the lock. Without this check, a lease that is too long would mean that no answer ever comes. */
+/* Asks for the lock. Exits if the client refuses the request, because the loop would then wait forever. */
 static void ask(struct quorlock *client, const char *key, uint32_t lease) {
     if (quorlock_acquire(client, now(), (const uint8_t *)key, strlen(key), lease, UINT64_MAX) == UINT64_MAX) {
         fprintf(stderr, "the key or the lease is not valid\n");
@@ -195,7 +195,8 @@ int main(int argc, char **argv) {
         case QUORLOCK_SLEEP:
             break;
         }
-        /* No event says that the lock is lost. But if a timeout is due, as after a slow read, it may bring one. */
+        /* Write only before `next.at`. If that time has passed, for example after a slow read, the next quorlock_timeout may
+         * report that the lock is lost. */
         uint64_t time = now();
         if (time >= held_until && time < next.at) {
             held_until = UINT64_MAX;

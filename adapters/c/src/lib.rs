@@ -150,7 +150,7 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
             at: until.map_or(NONE, Instant::as_nanos),
             ..next
         },
-        // this output is optional
+        // a loop may ignore probes: the client then replaces a silent connection later
         Output::Probe(_) => next,
         Output::Event(event) => match event {
             // the caller has released the lock or closed the client since the grant
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_may_be_null() {
+    fn empty_input_may_be_null() {
         let mut client = client();
         // SAFETY: no bytes
         let lock = unsafe { quorlock_acquire(&mut client, 0, null(), 0, 1_000, 0) };

@@ -224,8 +224,8 @@ pub(crate) fn setname(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     Ok(Response::OK)
 }
 
-/// `CLIENT KILL ID id [SKIPME yes|no]`: closes that connection, and none of its later requests are executed. Without `SKIPME
-/// no`, it does not close the connection of the caller. With it, the caller still gets the reply.
+/// `CLIENT KILL ID id [SKIPME yes|no]`: closes that connection, and none of its later requests are executed. It closes the
+/// caller's own connection only with `SKIPME no`, and sends the reply first.
 ///
 /// Connections of this node have no addresses. So the filters by address, type and user are syntax errors, and the old form
 /// `CLIENT KILL address` finds no connection.
@@ -687,7 +687,7 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
     }
     Ok(move |current, deadline| match current {
         Expiry::At(current) => !nx && (!gt || deadline > current) && (!lt || deadline < current),
-        // for `GT` and `LT`, no expiry is later than this one
+        // a key without an expiry counts as expiring last: `GT` never applies, and `LT` always does
         Expiry::Never => !xx && !gt,
     })
 }

@@ -17,8 +17,8 @@ pub struct ServerConfig {
     /// program has had another node at this address, with the same clients.
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
-    /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node read with `get`
-    /// instead of `mget`, write with `set` instead of `setrange`, and call neither `time` nor `pubsub`.
+    /// `client|kill`. This is for tests, because managed services forbid some commands. Unlike on a real server, scripts still
+    /// work if you forbid `mget`, `setrange`, `time` or `pubsub`: this node runs them without those commands.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,

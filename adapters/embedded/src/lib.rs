@@ -13,7 +13,7 @@
 //! ```
 //!
 //! * [`Node`] is the state machine. It has no sockets, no threads and no clock.
-//! * [`MemoryNode`] serves it inside a test that always runs in the same way.
+//! * [`MemoryNode`] serves it in memory, with a clock that the test sets.
 //! * [`Server`] serves it on a loopback port, for any Redis client.
 //!
 //! For programs with their own loop around [`quorlock_core::CoreClient`]:
@@ -23,7 +23,8 @@
 //! # What differs from a real server
 //! * An expired key is removed only when a command uses it or its memory is needed. `DBSIZE` does not count such keys.
 //! * A request must be an array of bulk strings, and every line must end with CR LF. Inline commands are a protocol error.
-//! * `INFO server` has the additional field `quorlock_first_incarnation`, see [`ServerConfig::first_incarnation`].
+//! * `INFO` has only a few of the usual fields. It adds `quorlock_embedded_version` and `quorlock_first_incarnation`, see
+//!   [`ServerConfig::first_incarnation`].
 //! * `SUBSCRIBE` needs RESP3.
 //! * There is no `SCAN`, so `quorlock list` does not work. `ZADD` has neither `NX` nor `LT`, and its scores are integers.
 //! * Scripts do not call `TIME`, so they still work if it is [forbidden](ServerConfig::forbidden).

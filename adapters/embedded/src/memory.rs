@@ -113,8 +113,8 @@ pub enum CallError {
     /// The reply exceeds a limit of the decoder.
     #[error("the reply can't be read: {0}")]
     Reply(#[from] DecodeError),
-    /// The bytes before this command were an incomplete request, so the command became part of it.
-    #[error("the bytes before this command were an incomplete request")]
+    /// The command has no words, or it became part of an incomplete request that was sent before it.
+    #[error("the node has not answered: the command is empty, or follows an incomplete request")]
     Unfinished,
 }
 

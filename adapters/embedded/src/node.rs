@@ -35,8 +35,8 @@ use crate::wire::{Failure, Parser, Response};
 /// # Ok::<(), quorlock_embedded::TooManyConnections>(())
 /// ```
 ///
-/// A clone is an independent node with the same keys, connections and time. Equal nodes give equal answers. A model checker
-/// needs both.
+/// A model checker can clone and compare nodes: a clone is an independent node with the same keys and connections, and equal
+/// nodes give equal answers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
     pub(crate) closed: VecDeque<ConnectionId>,
@@ -198,7 +198,7 @@ pub struct KeyValue {
 #[derive(Clone, Debug)]
 pub struct Snapshot(Store);
 
-/// What no client can do: look at keys without a trace, take snapshots, and move slots and keys.
+/// Direct access for tests: read keys without changing anything, take snapshots, and move slots and keys.
 impl Node {
     /// What a client would find under a key in database 0. This changes nothing.
     ///

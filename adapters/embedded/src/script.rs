@@ -210,7 +210,7 @@ impl<'r, 'n> Run<'r, 'n> {
         Ok(())
     }
 
-    /// Sends a message to the channel `ARGV[channel]`. If `ARGV[sharded]` exists, it is the channel of a hash slot. Errors
+    /// Sends a message to the channel `ARGV[channel]`. Uses `SPUBLISH` if `ARGV[sharded]` exists, and `PUBLISH` otherwise. Errors
     /// do not matter, because waiters also have a timer.
     fn publish(&mut self, channel: usize, sharded: usize, message: &[u8]) {
         if let Some(channel) = self.arguments.get(channel - 1) {

@@ -17,7 +17,7 @@ use crate::time::ServerTime;
 
 /// A node that serves on a loopback address until it is stopped or dropped.
 ///
-/// It uses the clock of the machine, like a client with its own thread. Pausing the time of tokio affects neither.
+/// It uses the clock of the machine, so `tokio::time::pause` does not affect it.
 ///
 /// ```
 /// use std::io::{Read, Write};
@@ -126,8 +126,8 @@ impl Server {
 
     /// Closes all connections and ends their threads. Dropping the server does the same.
     ///
-    /// To test a restart, start the next server on the same address without [`ServerConfig::first_incarnation`]. Otherwise it
-    /// votes at once, although it has lost its locks, and two clients may hold the same lock.
+    /// To test a restart, start the next server on the same address, and set [`ServerConfig::first_incarnation`] to `false`.
+    /// Otherwise it votes at once, although it has lost its locks, and two clients may hold the same lock.
     pub fn stop(self) {
         drop(self);
     }

@@ -234,7 +234,8 @@ fn owner_on(server: &Server) -> Option<Bytes> {
     server.look(&Bytes::from(KEY))?.value
 }
 
-/// Watches the lock until the loop has ended. Leaves out the third node, because it may be frozen.
+/// Waits for the lock, and measures how long its key stays on the first two nodes; the third may be frozen. Returns `None` if the
+/// loop ends before a node has the lock.
 fn watch(
     servers: &[Server],
     has_ended: impl Fn() -> bool,

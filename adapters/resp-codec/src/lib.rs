@@ -92,7 +92,8 @@ impl codec::Decoder for ServerCodec {
     }
 }
 
-/// A new reply. For an array or a map, write it into a [`BytesMut`] with [`encode`], and send that.
+/// Sends a value as a reply. You can't build a [`Value`] for a new array or map: write those into a [`BytesMut`] with [`encode`],
+/// and send the buffer.
 impl codec::Encoder<Value<'_>> for ServerCodec {
     type Error = io::Error;
 
@@ -132,7 +133,8 @@ fn split_off<T>(
 ) -> io::Result<T> {
     let before = input.len();
     let frame = decode(input);
-    // A buffer never shrinks, so it would keep the memory of a huge frame. The copy is never longer than that frame.
+    // A buffer never shrinks, so replace it after a huge frame. Do so only if the rest is no longer than that frame, so that
+    // copying takes linear time.
     if before - input.len() >= HUGE.max(input.len()) {
         *input = BytesMut::from(&**input);
     }

@@ -24,7 +24,8 @@ pub(crate) struct Scanner {
     limits: DecodeLimits,
     /// Whether the limits are so high that no text of a [usual] form can exceed them.
     roomy: bool,
-    /// Whether a new frame begins, and `roomy` is true.
+    /// Whether `tiny`, `bulk` and `one_line` may read the next frame: no frame is half read, there is no error, and `roomy` is
+    /// true.
     fresh: bool,
     nest: Nest,
     /// The position of the next value.

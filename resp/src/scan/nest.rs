@@ -9,7 +9,8 @@ use crate::tape::{Tag, TapeEntry};
 /// A tape that may have incomplete arrays and maps.
 #[derive(Debug)]
 pub(super) struct Nest {
-    /// The tape, and unused entries after it. So a loop can keep the length in a register.
+    /// The tape, and unused entries after it. The length of the tape is in `len` and not in the `Vec`, so that the fast path can
+    /// keep it in a register.
     pub(super) room: Vec<TapeEntry>,
     /// The length of the tape.
     pub(super) len: usize,

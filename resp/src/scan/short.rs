@@ -48,7 +48,7 @@ enum NextByte {
     Signed,
     /// A digit, or the end of the line.
     Digits,
-    /// The end of the line, because no number begins with a zero.
+    /// Only CR: the first digit was 0, and leading zeros are not allowed.
     Zero,
     /// The `1` of `-1`.
     One,

@@ -124,9 +124,10 @@ impl Scanner {
     }
 }
 
-/// Recognises `+OK`, both nulls, and integers of one digit by the first eight bytes of a frame. A lock client mostly reads
-/// these, in random order. So this computes all four cases and selects one: the processor would mispredict half of the
-/// branches between them. The null of RESP3 has the value 1, which tells it from that of RESP2.
+/// Recognises `+OK`, `_`, `$-1` and integers of one digit by the first eight bytes of a frame. A lock client mostly reads these,
+/// in random order. So this computes all four cases and selects one: the processor would mispredict half of the branches between
+/// them. The `value` of the entry is 1 for `_` and 0 for `$-1`, so that a `Frame` can give back the original bytes. For `+OK` it
+/// is 1, the position of the text.
 #[inline(always)]
 #[expect(clippy::needless_bitwise_bool, reason = "`||` would be a branch")]
 pub(super) fn tiny(head: u64) -> Option<Usual> {
@@ -264,7 +265,8 @@ fn ends_line(input: &[u8], at: usize) -> bool {
     input.get(at..at + 2) == Some(b"\r\n")
 }
 
-/// An integer of up to 16 digits. It uses arithmetic, because nothing waits for the result.
+/// Reads an integer of up to 16 digits. Unlike [`header`], it converts the digits without branches, because the position of the
+/// next value does not depend on the number.
 #[inline(always)]
 pub(super) fn integer(head: u64, input: &[u8], at: usize) -> Option<Usual> {
     let digits = head >> 8;

@@ -7,9 +7,9 @@ const ONES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = 0x8080_8080_8080_8080;
 const ZEROES: u64 = ONES * b'0' as u64;
 
-/// The eight bytes from `at` on, the first one lowest. If there are fewer, the rest is zero. `first_chunk` is needed because
-/// LLVM does not merge eight loads with an index. The comparison comes first, so that a loop keeps `last` and compares only
-/// once.
+/// The eight bytes from `at` on, the first one lowest. If there are fewer, the rest is zero. `first_chunk` is needed because LLVM
+/// does not merge eight loads with an index. The test `at <= last` lets an inlined loop compute `last` once, and then check the
+/// bounds with one comparison for each load.
 #[inline]
 pub(super) fn load_at(input: &[u8], at: usize) -> u64 {
     match input.len().checked_sub(WIDTH) {
