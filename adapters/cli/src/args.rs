@@ -647,7 +647,7 @@ impl RunArgs {
 
 /// How many replicas must have a lock.
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Replicas")]
+#[command(next_help_heading = "Replicas (the same for all clients)")]
 pub(crate) struct ReplicaArgs {
     /// How many replicas of a node must have the lock, and each renewal, before the node's vote counts (WAIT). If one of them
     /// takes over after a failover, the lock is kept.
