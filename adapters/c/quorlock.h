@@ -28,16 +28,16 @@ enum quorlock_what {
     QUORLOCK_WRITE,          /* call quorlock_write for `conn` */
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
-    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, the servers refuse this client, or you have called quorlock_close.
-    A server grants
-                              * nothing in its first 11 s. `quorlock status` shows why a server does not vote */
+    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, the servers refuse this client, or you have called
+                              * quorlock_close. A server grants nothing in its first 11 s. `quorlock status` shows why a
+                              * server does not vote */
     QUORLOCK_LOST,           /* `lock` is lost at the time `at`: stop your work by then, and release the lock. `at` is at most
                               * 10 ms ahead, and may have passed. It is 0 if the lock has ended early, for example because
                               * its key was deleted */
-    QUORLOCK_RELEASED,       /* `lock` was released, and `at` says how. UINT64_MAX: all is well, and no majority of nodes has the
-    key any more. 0: the lock was lost before the release, so another client may have held it during your work. Any other value:
-    too few nodes have answered, and the key may stay until `at`. The client may miss a loss if a node is silent or a connection
-    breaks */
+    QUORLOCK_RELEASED,       /* `lock` was released, and `at` says how. UINT64_MAX: all is well, and no majority of nodes has
+                              * the key any more. 0: the lock was lost before the release, so another client may have held it
+                              * during your work. Any other value: too few nodes have answered, and the key may stay until
+                              * `at`. The client may miss a loss if a node is silent or a connection breaks */
     QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };
@@ -71,16 +71,16 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`, or
- * without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes are
- * silent. A key has 1 to 4,096 bytes,
- * and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of the lock. Returns UINT64_MAX if the request
- * is not valid, the client is closed, or it already has 100,000 locks and requests: then no output follows. */
+/* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,
+ * or without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes
+ * are silent. A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
+ * the lock. Returns UINT64_MAX if the request is not valid, the client is closed, or it already has 100,000 locks and
+ * requests: then no output follows. */
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,
                           uint64_t wait_ms);
-/* Releases a lock that was granted, even if it was lost since, and returns 0. QUORLOCK_RELEASED follows. Returns -1 for any other
- * lock, and cancels its request if that is still waiting.
- * QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if the lock was lost or the request failed before this call. */
+/* Releases a lock that was granted, even if it was lost since, and returns 0. QUORLOCK_RELEASED follows. Returns -1 for any
+ * other lock, and cancels its request if that is still waiting. QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if
+ * the lock was lost or the request failed before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
 /* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. Only the first call counts. */
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
