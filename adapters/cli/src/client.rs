@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use crate::args::{NodeArgs, RunArgs, VoteArgs};
 use crate::exit::{Exit, Failed};
-use crate::nodes::{GroupKeys, Secrets};
+use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{self, Report};
 
 const CHUNK: usize = 4 * 1024;
@@ -115,7 +115,7 @@ pub(crate) fn start(builder: Builder) -> Result<Client, Failed> {
 
 /// The clients, each with the keys that it locks.
 pub(crate) struct Clients {
-    all: Vec<(GroupKeys, Client)>,
+    all: Vec<(NodeGroup, Client)>,
     /// The tasks that report changes of the nodes, one for each client.
     reporters: Vec<JoinHandle<()>>,
 }
@@ -128,11 +128,11 @@ impl Clients {
     pub(crate) fn start(
         args: &RunArgs,
         secrets: &Secrets,
-        groups: Vec<GroupKeys>,
+        groups: Vec<NodeGroup>,
         report: &Report,
     ) -> Result<Self, Failed> {
-        let connect = |keys: GroupKeys| {
-            let builder = builder(&args.nodes, &args.votes, secrets, &keys.group.urls)?;
+        let connect = |group: NodeGroup| {
+            let builder = builder(&args.nodes, &args.votes, secrets, &group.urls)?;
             let builder = if args.embedded.is_some() {
                 // an embedded node has not forgotten any lock
                 builder.restart_check(RestartCheck::Off)
@@ -140,10 +140,10 @@ impl Clients {
                 builder
             };
             let mut client = start(builder)?;
-            if let Some(shard) = &keys.group.shard {
+            if let Some(shard) = &group.shard {
                 client = client.shard(&**shard);
             }
-            Ok((keys, client))
+            Ok((group, client))
         };
         let all: Vec<_> = groups.into_iter().map(connect).collect::<Result<_, _>>()?;
         let reporters = all

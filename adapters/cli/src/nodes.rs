@@ -33,45 +33,46 @@ pub(crate) struct NodeGroup {
     /// The name of the shard; `None` without shards.
     pub(crate) shard: Option<String>,
     pub(crate) urls: Vec<String>,
-}
-
-/// Some keys, and the nodes that vote on them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupKeys {
-    pub(crate) group: NodeGroup,
+    /// The keys of the command line that these nodes vote on.
     pub(crate) keys: Vec<Bytes>,
 }
 
 impl NodeGroup {
-    /// The nodes that vote on a key. Without a key, there must be only one group.
+    /// The groups that vote on these keys, in the order of their first keys.
     ///
     /// # Errors
-    /// There are no nodes, a shard is not valid, or the key selects no shard.
-    pub(crate) fn of_key(args: &NodeArgs, key: Option<&Bytes>) -> Result<Self, Failed> {
-        Self::among(&Self::all(args)?, args, key).cloned()
+    /// There are no nodes, a shard is not valid, or a key selects no shard.
+    pub(crate) fn of_keys(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
+        let mut groups = Self::all(args)?;
+        let shards: Vec<String> = groups.iter().filter_map(|it| it.shard.clone()).collect();
+        for key in keys.iter() {
+            let index = if shards.is_empty() {
+                Ok(0)
+            } else {
+                args.shard_by.place(key, &shards)
+            };
+            match index.and_then(|it| groups.get_mut(it).ok_or(PlacementError::NoShard)) {
+                Ok(group) => group.keys.push(key.clone()),
+                Err(error) => {
+                    let key = Keys::from(key.clone());
+                    return Err(Failed::usage(format_args!("lock {key}: {error}")));
+                }
+            }
+        }
+        groups.retain(|it| !it.keys.is_empty());
+        groups.sort_by(|one, other| one.keys.cmp(&other.keys));
+        Ok(groups)
     }
 
-    /// Like [`of_key`](Self::of_key), for groups that are already parsed.
-    fn among<'a>(
-        groups: &'a [Self],
-        args: &NodeArgs,
-        key: Option<&Bytes>,
-    ) -> Result<&'a Self, Failed> {
-        let names = groups.iter().map(|group| group.shard.as_deref());
-        let index = match (names.collect::<Option<Vec<_>>>(), key) {
-            (Some(names), Some(key)) => args.shard_by.place(key, &names).map_err(|error| {
-                let key = Keys::from(key.clone());
-                Failed::usage(format_args!("lock {key}: {error}"))
-            })?,
-            (Some(names), None) if names.len() > 1 => {
-                let error = "there are several shards: give a KEY to choose one";
-                return Err(Failed::usage(error));
-            }
-            _ => 0,
+    /// Like [`of_keys`](Self::of_keys), for one key. Without a key, there must be only one group.
+    pub(crate) fn of_key(args: &NodeArgs, key: Option<&Bytes>) -> Result<Self, Failed> {
+        let groups = match key {
+            Some(key) => Self::of_keys(args, &key.clone().into())?,
+            None => Self::all(args)?,
         };
-        groups
-            .get(index)
-            .ok_or_else(|| Failed::usage(PlacementError::NoShard))
+        let several = |_| Failed::usage("there are several shards: give a KEY to choose one");
+        let [group] = groups.try_into().map_err(several)?;
+        Ok(group)
     }
 
     /// All groups.
@@ -116,28 +117,11 @@ impl NodeGroup {
     }
 
     const fn only(urls: Vec<String>) -> Self {
-        Self { shard: None, urls }
-    }
-}
-
-impl GroupKeys {
-    /// Assigns the keys to their groups.
-    ///
-    /// # Errors
-    /// See [`NodeGroup::of_key`].
-    pub(crate) fn of(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
-        let (groups, mut all) = (NodeGroup::all(args)?, Vec::<Self>::new());
-        for key in keys.iter() {
-            let group = NodeGroup::among(&groups, args, Some(key))?;
-            match all.iter_mut().find(|it| it.group == *group) {
-                Some(it) => it.keys.push(key.clone()),
-                None => all.push(Self {
-                    group: group.clone(),
-                    keys: vec![key.clone()],
-                }),
-            }
+        Self {
+            shard: None,
+            urls,
+            keys: Vec::new(),
         }
-        Ok(all)
     }
 }
 
@@ -328,6 +312,7 @@ impl FromStr for NodeGroup {
         Ok(Self {
             shard: Some(name.to_owned()),
             urls,
+            keys: Vec::new(),
         })
     }
 }

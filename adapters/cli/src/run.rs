@@ -16,7 +16,7 @@ use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
 use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
-use crate::nodes::{self, GroupKeys, Secrets};
+use crate::nodes::{self, NodeGroup, Secrets};
 use crate::report::{self, Report, start_log, unix_millis};
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
@@ -94,9 +94,9 @@ fn start(
             let (group, servers) =
                 nodes::embedded(count, args.votes.replicas.replicas.unwrap_or(0))?;
             let keys = locked.iter().cloned().collect();
-            (vec![GroupKeys { group, keys }], servers)
+            (vec![NodeGroup { keys, ..group }], servers)
         }
-        None => (GroupKeys::of(&args.nodes, &locked)?, Vec::new()),
+        None => (NodeGroup::of_keys(&args.nodes, &locked)?, Vec::new()),
     };
     block_on(session(args, secrets, &keys, groups, signals, report))
 }
@@ -105,7 +105,7 @@ async fn session(
     args: &RunArgs,
     secrets: &Secrets,
     keys: &Keys,
-    groups: Vec<GroupKeys>,
+    groups: Vec<NodeGroup>,
     signals: Signals,
     report: &Report,
 ) -> Result<Exit, Failed> {
