@@ -494,9 +494,8 @@ impl Context {
         if let Some(release) = release
             && release.redirect(self.now, node, to, connected)
         {
-            // the release of a mark is never repeated, not even after `NOSCRIPT`
-            let full_text = release.owner == Owner::DONE;
-            self.send_release(id, connected, full_text);
+            // with the text of the script, for the same reason as in `delete_key`; the release of a mark is not even repeated
+            self.send_release(id, connected, true);
         }
         self.settle_release(id);
     }

@@ -1182,7 +1182,7 @@ fn a_redirected_handover_releases_before_it_acquires() {
     world.receive("b", &World::ask("a"));
     let sent = world.sent("a");
     let (release, acquire) = sent.split_once(script::ACQUIRE.sha).unwrap();
-    assert!(release.contains(script::RELEASE.sha) && release.contains(&owner));
+    assert!(release.contains(script::RELEASE.text) && release.contains(&owner));
     assert!(!acquire.contains(&owner), "the next one's own");
     assert_eq!(sent.matches("ASKING").count(), 2);
     world.receive("a", &format!("+OK\r\n:1\r\n+OK\r\n{DONE}"));
@@ -1649,7 +1649,7 @@ fn a_node_without_slots_stays_while_something_is_to_be_sent_to_it() {
         .client
         .handle_input(now, b, World::ask("c").as_bytes());
     world.client.handle_input(now, c, slots.as_bytes());
-    assert!(world.sent("c").contains(script::RELEASE.sha));
+    assert!(world.sent("c").contains(script::RELEASE.text));
 }
 
 #[test]
