@@ -76,7 +76,12 @@ impl CommandDecoder {
         let len = self.scanner.advance(input);
         let tape = self.scanner.tape();
         let new = tape.get(1 + self.checked..).unwrap_or_default();
-        if new.iter().any(|entry| entry.tag != Tag::Bulk) {
+        // the scanner allows no nesting, so the caller's limit is not to blame for a nested argument
+        let is_nested =
+            |it: DecodeError| it.kind() == DecodeErrorKind::DepthLimit && !tape.is_empty();
+        if self.scanner.failure().is_some_and(is_nested)
+            || new.iter().any(|entry| entry.tag != Tag::Bulk)
+        {
             return Err(DecodeError::new(DecodeErrorKind::Argument, 0));
         }
         self.checked += new.len();

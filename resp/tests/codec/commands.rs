@@ -120,20 +120,18 @@ fn nothing_at_all() {
 
 #[test]
 fn arguments_are_bulk_strings() {
-    for argument in [":1\r\n", "+a\r\n", "$-1\r\n"] {
+    for argument in [":1\r\n", "+a\r\n", "$-1\r\n", "*1\r\n", "|0\r\n$1\r\na\r\n"] {
         // the decoder does not wait for the other arguments
         for before in ["*1\r\n", "*1000\r\n$1\r\na\r\n"] {
             let stream = format!("{before}{argument}");
             rejects(DecodeLimits::DEFAULT, &stream, Argument);
         }
     }
-    for argument in ["*1\r\n", "|0\r\n$1\r\na\r\n"] {
-        rejects(
-            DecodeLimits::DEFAULT,
-            &format!("*1\r\n{argument}"),
-            DepthLimit,
-        );
-    }
+    let flat = DecodeLimits {
+        depth: 0,
+        ..DecodeLimits::DEFAULT
+    };
+    rejects(flat, "*1\r\n", DepthLimit);
 }
 
 #[test]
