@@ -29,7 +29,7 @@ enum quorlock_what {
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
     QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, the servers refuse this client, or you have called
-                              * quorlock_close. A server grants nothing in its first 11 s. `quorlock status` shows why a
+                              * quorlock_close. A server grants nothing in its first 11 s. quorlock_problem says why a
                               * server does not vote */
     QUORLOCK_LOST,           /* `lock` is lost at the time `at`: stop your work by then, and release the lock. `at` is at most
                               * 10 ms ahead, and may have passed. It is 0 if the lock has ended early, for example because
@@ -71,6 +71,11 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
+/* Says why a node does not vote. Like snprintf, it writes at most `size` bytes of UTF-8 to `text`, including a zero byte,
+ * and returns the length of the whole text. The text is empty if the node votes, or if there is no such node. It is
+ * also empty if the node refuses only one key, for example with NOPERM: `quorlock run -n KEY true` shows that error. */
+size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t node, char *text, size_t size);
+
 /* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,
  * or without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes
  * are silent. A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
@@ -93,8 +98,8 @@ void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 
-/* Report what has happened to a connection. Reports about closed connections, and repeated ones, have no effect. `reason` may
- * be NULL. */
+/* Report what has happened to a connection. Reports about closed connections, and repeated ones, have no effect. `reason` is
+ * for quorlock_problem, and may be NULL. */
 void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);

@@ -188,7 +188,12 @@ int main(int argc, char **argv) {
             quorlock_free(client);
             return 0;
         case QUORLOCK_ACQUIRE_FAILED:
-            fprintf(stderr, "the lock was not granted: `quorlock status` shows why\n");
+            fprintf(stderr, "the lock was not granted; if no reason follows, try `quorlock run -n %s true`\n", key);
+            for (int node = 0; node < count; node++) {
+                char problem[512];
+                if (quorlock_problem(client, now(), (uint32_t)node, problem, sizeof problem))
+                    fprintf(stderr, "%s: %s\n", argv[5 + node], problem);
+            }
             return 1;
         case QUORLOCK_OTHER:
             continue;

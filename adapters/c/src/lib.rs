@@ -191,6 +191,30 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn quorlock_problem(
+    client: &CoreClient,
+    now: u64,
+    node: u32,
+    text: *mut u8,
+    size: usize,
+) -> usize {
+    let node = NodeId::new(node as usize);
+    let problem = node.and_then(|node| client.problem(time(now), node));
+    let words = problem.map(|it| it.to_string()).unwrap_or_default();
+    let cut = size.checked_sub(1).and_then(|room| {
+        (0..=room.min(words.len()))
+            .rev()
+            .find_map(|end| words.get(..end))
+    });
+    if let Some(cut) = cut {
+        let bytes = [cut.as_bytes(), b"\0"].concat();
+        // SAFETY: the caller has room for `size` bytes, and these are no more
+        unsafe { text.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
+    }
+    words.len()
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_acquire(
     client: &mut CoreClient,
     now: u64,
@@ -470,6 +494,31 @@ mod tests {
         // SAFETY: the function must not read such a key
         let lock = unsafe { quorlock_acquire(&mut client, 0, null(), usize::MAX, 1_000, 0) };
         assert_eq!(lock, NONE);
+    }
+
+    #[test]
+    fn the_problem_of_a_node_is_cut_between_characters() {
+        let mut client = client();
+        let conn = quorlock_poll(&mut client).conn;
+        // SAFETY: the reason ends with a zero byte
+        unsafe { quorlock_disconnected(&mut client, 0, conn, c"Zeitüberschreitung".as_ptr()) };
+        let problem = |node, size| {
+            let mut text = [b'x'; 100];
+            // SAFETY: no size is above 100
+            let len = unsafe { quorlock_problem(&client, 0, node, text.as_mut_ptr(), size) };
+            assert!(text.iter().skip(size).all(|it| *it == b'x'));
+            let text = CStr::from_bytes_until_nul(&text).ok();
+            (len, text.map(|it| it.to_str().unwrap().to_owned()))
+        };
+        let (len, whole) = problem(0, 100);
+        let whole = whole.unwrap();
+        assert!(whole.len() == len && whole.contains("Zeitüberschreitung"));
+        for size in 1..=len {
+            let (same, cut) = problem(0, size);
+            assert!(same == len && whole.starts_with(&cut.unwrap()));
+        }
+        assert_eq!(problem(0, 0), (len, None));
+        assert_eq!(problem(1, 100), (0, Some(String::new())));
     }
 
     #[test]

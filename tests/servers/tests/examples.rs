@@ -101,7 +101,10 @@ fn the_example_in_c_logs_in() {
         let mut program = Command::new(c_example());
         program.env("REDIS_PASSWORD", password).arg(&file);
         program.args(["1", "0", "2000", &server.address().to_string()]);
-        assert_eq!(program.status().unwrap().code(), Some(expected));
+        let ran = program.output().unwrap();
+        assert_eq!(ran.status.code(), Some(expected));
+        let errors = String::from_utf8(ran.stderr).unwrap();
+        assert_eq!(errors.contains("WRONGPASS"), expected != 0, "{errors}");
     }
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
