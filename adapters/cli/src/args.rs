@@ -17,7 +17,10 @@ use clap::builder::{
     BoolishValueParser, OsStringValueParser, PossibleValuesParser, Resettable, TypedValueParser,
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{
+    Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
     Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl,
@@ -25,6 +28,12 @@ use quorlock_tokio::{
 use serde::{Deserialize, Serialize};
 
 use crate::deadline::TTL_MIN;
+
+/// The environment variable with the nodes, separated by commas or white space.
+pub(crate) const NODES: &str = "QUORLOCK_NODES";
+
+/// The environment variable with the shards, separated by white space.
+pub(crate) const SHARDS: &str = "QUORLOCK_SHARDS";
 
 const JOINED: &str =
     "an unknown option seems to include its value: write the option and its value as two words";
@@ -82,7 +91,10 @@ impl Cli {
         let parsed = form.clone().try_get_matches_from(&line);
         let parsed = parsed.map_err(|error| name_variables(without_tip(error), form, &line));
         let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
-        let read = parsed.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
+        let read = parsed.and_then(|mut matches| match unread_variable(&matches) {
+            Some(error) => Err(command.error(ErrorKind::UnknownArgument, error)),
+            None => Self::from_arg_matches_mut(&mut matches),
+        });
         read.and_then(|read| read.normalize(&mut command))
             .map_err(|error| error.format(&mut command))
     }
@@ -151,6 +163,38 @@ impl NodeArgs {
         let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
         values.filter_map(stray).find(|it| *it == STRAY_URL)
     }
+}
+
+/// Whether this process is a part of the command of another `quorlock run`.
+pub(crate) fn is_inner() -> bool {
+    env::var_os("QUORLOCK_VALID_UNTIL_MS").is_some_and(|it| !it.is_empty())
+}
+
+/// Returns an error if a variable looks like an option that decides who may run, but sets nothing. Such a host would lock in
+/// another way than the others, and no message would show it. A script may still pass a variable of its own to the option, and an
+/// inner `quorlock run` may inherit that variable.
+fn unread_variable(matches: &ArgMatches) -> Option<String> {
+    const WITHOUT_VARIABLE: [&str; 5] = ["at_least", "every", "nodes", "permits", "shards"];
+    let given = matches.subcommand_matches("run").filter(|_| !is_inner())?;
+    let command = Cli::command();
+    let stem = |name: &str| {
+        let letters = name.replace(['-', '_'], "").to_lowercase();
+        letters.trim_end_matches('s').to_owned()
+    };
+    let options = command.find_subcommand("run")?.get_arguments();
+    let matters =
+        |it: &&Arg| it.get_env().is_some() || WITHOUT_VARIABLE.contains(&it.get_id().as_str());
+    let options: Vec<_> = options.filter(matters).collect();
+    env::vars_os().find_map(|(name, value)| {
+        let name = name.to_str().filter(|_| !value.is_empty())?;
+        let meant = stem(name.strip_prefix("QUORLOCK_")?);
+        let arg = options.iter().find(|it| it.get_long().map(stem).as_ref() == Some(&meant))?;
+        let (option, variable) = (arg.get_long()?, arg.get_env());
+        let is_read = variable.is_some_and(|it| it == name) || [NODES, SHARDS].contains(&name);
+        let is_given = given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine);
+        let error = format!("quorlock does not read {name}: give --{option}, or rename the variable (see --help-all)");
+        (!is_read && !is_given).then_some(error)
+    })
 }
 
 /// Whether a variable has a value such as `0`, `no` or `false`.
@@ -346,7 +390,7 @@ pub(crate) struct NodeArgs {
     ///     password, add the parameter sentinel_password=PASSWORD.
     ///
     /// In a password, write % as %25.
-    /// QUORLOCK_NODES has URLs separated by commas or spaces, and keeps passwords
+    /// QUORLOCK_NODES has URLs separated by commas, and keeps passwords
     /// out of the process list. There, write a comma in a password as %2C.
     #[arg(long = "node", value_name = "URL", help_heading = None, verbatim_doc_comment)]
     pub(crate) nodes: Vec<String>,
@@ -701,6 +745,13 @@ where
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
+    if text.contains('M') {
+        // humantime would take it for months
+        return Err(
+            "write the unit in lower case, as in 500ms or 2m; give months in days, as in 30d"
+                .to_owned(),
+        );
+    }
     humantime::parse_duration(text)
         .map_err(|error| format!("{error}; a duration has a unit, as in 500ms, 10s or 2m"))
 }

@@ -14,14 +14,8 @@ use quorlock_embedded::{Server, ServerConfig};
 use quorlock_groups::PlacementError;
 use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError};
 
-use crate::args::NodeArgs;
+use crate::args::{NODES, NodeArgs, SHARDS, is_inner};
 use crate::exit::Failed;
-
-/// The environment variable with the nodes, separated by commas or white space.
-const NODES: &str = "QUORLOCK_NODES";
-
-/// The environment variable with the shards, separated by white space.
-const SHARDS: &str = "QUORLOCK_SHARDS";
 
 /// The error if a separator in a password has cut a URL in two.
 const CUT: &str = "write a comma in a password as %2C and a space as %20, because both separate nodes. If no password has \
@@ -276,6 +270,11 @@ fn parse_shards(given: &[String]) -> Result<Vec<NodeGroup>, Failed> {
     };
     let usage = |error: &dyn Display| Failed::usage(format_args!("{source}: {error}"));
     let shards = shards.map_err(|error| usage(&error))?;
+    if given.is_empty() && shards.len() == 1 {
+        return Err(usage(&format_args!(
+            "there is only one shard: put quotes around the whole list, or use {NODES} for a single group"
+        )));
+    }
     let mut seen = BTreeSet::new();
     let mut names = shards.iter().filter_map(|group| group.shard.as_ref());
     match names.find(|name| !seen.insert(*name)) {
@@ -293,7 +292,7 @@ impl FromStr for NodeGroup {
         let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
         // if the name is missing, the `=` is in a URL, and a password would be shown as the name or as a host
         let is_url = name.contains("://") || name.contains('?');
-        if name.is_empty() || is_url || urls.iter().any(String::is_empty) {
+        if name.trim().is_empty() || is_url || urls.iter().any(String::is_empty) {
             return Err("write a shard as NAME=URL[,URL]..");
         }
         if is_cut(&urls) {
@@ -310,7 +309,7 @@ impl FromStr for NodeGroup {
             );
         }
         Ok(Self {
-            shard: Some(name.to_owned()),
+            shard: Some(name.trim().to_owned()),
             urls,
             keys: Vec::new(),
         })
@@ -322,14 +321,19 @@ fn urls(given: &[String]) -> Result<Vec<String>, Failed> {
     if !given.is_empty() {
         return Ok(given.to_vec());
     }
-    let urls = split(&variable(NODES)?);
+    let list = variable(NODES)?;
+    let urls = split(&list);
     if is_cut(&urls) {
         return Err(Failed::usage(format_args!("{NODES}: {CUT}")));
     }
+    if !urls.is_empty() && list.split(',').any(|entry| entry.trim().is_empty()) {
+        // with fewer nodes, this host would have another quorum than the others
+        return Err(Failed::usage(format_args!(
+            "{NODES} has a comma without a node before or after it: add that node, or remove the comma"
+        )));
+    }
     if urls.is_empty() {
-        // only the command of a `quorlock run` has this variable
-        let is_inner = env::var_os("QUORLOCK_VALID_UNTIL_MS").is_some();
-        let error = if is_inner {
+        let error = if is_inner() {
             format!(
                 "no lock node: set {NODES} again, because `quorlock run` hides it from its command"
             )
@@ -416,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_shard_is_a_name_and_nodes() {
-        let eu: NodeGroup = "eu=redis://a,unix:///b?db=1".parse().unwrap();
+        let eu: NodeGroup = "eu =redis://a,unix:///b?db=1".parse().unwrap();
         assert_eq!(eu.shard.as_deref(), Some("eu"));
         assert_eq!(eu.urls, ["redis://a", "unix:///b?db=1"]);
         for wrong in ["", "eu", "=redis://a", "eu=", "eu=redis://a,,redis://b"] {

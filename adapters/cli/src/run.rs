@@ -84,6 +84,15 @@ fn start(
             "one of several keys has a line break: remove it, because QUORLOCK_KEYS has a line for each key",
         ));
     }
+    // a file from Windows has a byte order mark and carriage returns
+    let is_damaged = |key: &Bytes| {
+        key.trim_ascii() != key || String::from_utf8_lossy(key).contains(['\r', '\u{feff}'])
+    };
+    if args.ticket.is_none() && keys.iter().any(is_damaged) {
+        return Err(Failed::usage(format_args!(
+            "lock {keys}: remove white space around the name and invisible characters in it, or other hosts may lock another key"
+        )));
+    }
     let locked = match args.permits {
         Some(permits) => Keys::new(permit_keys(keys.first(), permits)).map_err(Failed::usage)?,
         None => keys.clone(),

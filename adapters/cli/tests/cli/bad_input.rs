@@ -30,6 +30,55 @@ fn an_inner_quorlock_asks_for_its_nodes() {
     refuses(&[], &arguments, 64, &["set QUORLOCK_NODES again"]);
 }
 
+/// After each of these mistakes, a host would use another lock than the other hosts, or have less protection.
+#[test]
+fn mistakes_that_would_go_unnoticed() {
+    let run = |(name, value), arguments: &[&str]| {
+        let mut command = quorlock();
+        command.env(name, value).arg("run").args(arguments);
+        outcome(command)
+    };
+    let plain = ["--embedded", "1", "key", "true"];
+    for (name, option) in [
+        ("QUORLOCK_AT_LEAST", "--at-least"),
+        ("QUORLOCK_EVERY", "--every"),
+        ("QUORLOCK_NODE", "--node"),
+        ("QUORLOCK_PERMITS", "--permits"),
+        ("QUORLOCK_SHARD", "--shard"),
+        ("QUORLOCK_REPLICA", "--replicas"),
+        ("QUORLOCK_RESTARTCHECK", "--restart-check"),
+    ] {
+        let ran = run((name, "1"), &plain);
+        assert_eq!(ran.code(), 64, "{name}");
+        assert!(ran.stderr.contains(name) && ran.stderr.contains(option));
+        assert_eq!(run((name, ""), &plain).code(), 0, "{name}");
+    }
+    let outer = [
+        "--every=1h",
+        "--embedded=1",
+        "job",
+        env!("CARGO_BIN_EXE_quorlock"),
+        "run",
+    ];
+    for name in ["QUORLOCK_EVERY", "QUORLOCK_KEY", "QUORLOCK_WAIT"] {
+        let ran = run((name, "1h"), &[&outer[..], &plain].concat());
+        assert_eq!(ran.code(), 0, "{name}: {}", ran.stderr);
+    }
+    for list in ["127.0.0.1:1,", ",127.0.0.1:1", "127.0.0.1:1, ,127.0.0.1:2"] {
+        let ran = run(("QUORLOCK_NODES", list), &["-n", "key", "true"]);
+        assert_eq!(ran.code(), 64, "{list}: {}", ran.stderr);
+    }
+    for key in ["key\r@day", "\u{feff}key", " key"] {
+        refuses(&[], &["--embedded", "1", key, "true"], 64, &["white space"]);
+    }
+    refuses(
+        &[],
+        &[&["--every", "1M"], &plain[..]].concat(),
+        64,
+        &["in lower case"],
+    );
+}
+
 #[test]
 fn options_that_can_not_work() {
     let _turn = turn::take();

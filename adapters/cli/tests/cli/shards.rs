@@ -81,9 +81,12 @@ fn the_environment_names_them_too() {
         assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
         assert!(outcome.stderr.contains(words), "{}", outcome.stderr);
     }
+    // without quotes, a shell takes the second shard for another variable
     let mut one = quorlock();
     one.env("QUORLOCK_SHARDS", &texts[0]).arg("status");
-    assert_eq!(outcome(one).code(), 0);
+    let one = outcome(one);
+    assert_eq!(one.code(), 64);
+    assert!(one.stderr.contains("put quotes around"), "{}", one.stderr);
     let mut both = with_shards(&["status", "job-4"]);
     both.env("QUORLOCK_NODES", fleets[0].urls().join(","));
     let both = outcome(both);
