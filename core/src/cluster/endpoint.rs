@@ -3,9 +3,6 @@
 use alloc::boxed::Box;
 use core::fmt;
 
-/// The host of a node that has no `cluster-announce-hostname`, in a cluster that prefers host names. The node may be on any host.
-pub(crate) const UNKNOWN_HOST: &str = "?";
-
 /// The host and the TCP port of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
@@ -24,14 +21,20 @@ impl Endpoint {
         }
     }
 
-    /// The endpoint that a node means by this host and port. An empty host means the host of `asked`, which is the node that has
-    /// answered. [`UNKNOWN_HOST`] means no endpoint.
+    /// The endpoint that a node means by this host and port. If the host is empty or `?`, the client uses the host of `asked`,
+    /// which is the node that has answered. For `?`, that is only a guess.
     pub(crate) fn told(host: &str, port: u16, asked: &Self) -> Option<Self> {
-        match host {
-            "" => Self::checked(&asked.host, port),
-            UNKNOWN_HOST => None,
-            _ => Self::checked(host, port),
-        }
+        let host = if Self::is_no_host(host) {
+            &asked.host
+        } else {
+            host
+        };
+        Self::checked(host, port)
+    }
+
+    /// Whether a node writes this if it has no host to announce.
+    pub(crate) fn is_no_host(host: &str) -> bool {
+        matches!(host, "" | "?")
     }
 
     /// The endpoint that a server has named, if it can be one. Its host goes into logs and terminals.

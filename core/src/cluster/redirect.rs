@@ -101,6 +101,7 @@ mod tests {
                 false,
             ),
             ("MOVED 5 :7002", 5, "10.0.0.9:7002", false),
+            ("ASK 5 ?:7002", 5, "10.0.0.9:7002", true),
         ] {
             let expected = Some((slot, to.into(), asking));
             assert_eq!(read(error.as_bytes()), expected, "{error}");
@@ -109,7 +110,7 @@ mod tests {
 
     #[test]
     fn what_leads_nowhere_is_no_redirect() {
-        let table: [&[u8]; 15] = [
+        let table: [&[u8]; 14] = [
             b"",
             b"MOVED",
             b"MOVED 5",
@@ -118,8 +119,7 @@ mod tests {
             b"MOVED 5 127.0.0.1",
             b"MOVED 5 127.0.0.1:0",
             b"MOVED 5 10.0.0.9:7000",
-            b"MOVED 5 :7000",
-            b"ASK 5 ?:7002",
+            b"MOVED 5 ?:7000",
             b"MOVED 5 127.0.0.1:65536",
             b"MOVED 5 \xff:7000",
             b"MOVED 5 \x1b[2J:7000",

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::{Items, Value};
 
-use crate::cluster::endpoint::{Endpoint, UNKNOWN_HOST};
+use crate::cluster::endpoint::Endpoint;
 use crate::cluster::slots::HashSlot;
 use crate::wire::reply::integer;
 
@@ -41,23 +41,28 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
     let mut ranges = Vec::new();
     // Primaries that announce no host all seem to be on the host that was asked. Their ids show whether they differ.
     let mut hostless: BTreeMap<u16, BTreeSet<&[u8]>> = BTreeMap::new();
+    let mut addresses = BTreeSet::new();
     for entry in array(reply)?.take(usize::from(HashSlot::COUNT)) {
         let mut parts = array(entry)?;
         let first = slot(parts.next()?)?;
         let last = slot(parts.next()?).filter(|last| first <= *last)?;
-        let (host, port, id) = node(parts.next()?)?;
-        if host.is_empty() {
-            hostless.entry(port).or_default().insert(id);
+        let primary = node(parts.next()?)?;
+        if Endpoint::is_no_host(primary.host) {
+            hostless.entry(primary.port).or_default().insert(primary.id);
         }
-        ranges.push((first, last, host, port));
-        found.ids.insert(id.into());
-        found
-            .ids
-            .extend(parts.filter_map(node).map(|(_, _, id)| id.into()));
+        ranges.push((first, last, primary));
+        for node in parts.filter_map(node).chain([primary]) {
+            found.ids.insert(node.id.into());
+            addresses.extend(node.ip);
+        }
     }
-    for (first, last, host, port) in ranges {
-        let is_shared = host.is_empty() && hostless.get(&port)?.len() > 1;
-        let primary = Endpoint::told(host, port, asked).filter(|_| !is_shared);
+    for (first, last, Announced { host, port, ip, .. }) in ranges {
+        let is_shared = Endpoint::is_no_host(host) && hostless.get(&port)?.len() > 1;
+        let primary = match ip {
+            // the cluster has several hosts, so this primary need not be on the one that was asked
+            Some(ip) if host == "?" && addresses.len() > 1 => Endpoint::checked(ip, port),
+            _ => Endpoint::told(host, port, asked).filter(|_| !is_shared),
+        };
         found.ranges.push(SlotRange {
             first,
             last,
@@ -67,8 +72,18 @@ pub(crate) fn read(reply: Value<'_>, asked: &Endpoint) -> Option<SlotsReply> {
     Some(found)
 }
 
-/// Reads `[host, port, id, details]`. A missing host or id is empty. If the host is unknown, uses the IP address in the details.
-fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
+/// A node in the reply.
+#[derive(Clone, Copy)]
+struct Announced<'a> {
+    /// `?` if the cluster prefers host names, and the node has none.
+    host: &'a str,
+    port: u16,
+    id: &'a [u8],
+    ip: Option<&'a str>,
+}
+
+/// Reads `[host, port, id, details]`. A missing host or id is empty.
+fn node(entry: Value<'_>) -> Option<Announced<'_>> {
     let mut parts = array(entry)?;
     let host = parts.next()?;
     let host = if let Value::Bulk(host) = host {
@@ -78,20 +93,18 @@ fn node(entry: Value<'_>) -> Option<(&str, u16, &[u8])> {
         (host == Value::Null).then_some("")?
     };
     let port = u16::try_from(integer(parts.next()?)?).ok()?;
-    let id = parts.next().and_then(|id| id.as_bytes());
-    let host = match host {
-        UNKNOWN_HOST => parts.next().and_then(ip_address).unwrap_or(host),
-        _ => host,
-    };
-    Some((host, port, id.unwrap_or_default()))
-}
-
-fn ip_address(details: Value<'_>) -> Option<&str> {
-    let mut pairs = details.as_pairs()?;
-    pairs
-        .find(|(name, _)| name.as_str() == Some("ip"))?
-        .1
-        .as_str()
+    let id = parts
+        .next()
+        .and_then(|id| id.as_bytes())
+        .unwrap_or_default();
+    let mut details = parts
+        .next()
+        .and_then(|it| it.as_pairs())
+        .into_iter()
+        .flatten();
+    let ip =
+        details.find_map(|(name, value)| value.as_str().filter(|_| name.as_str() == Some("ip")));
+    Some(Announced { host, port, id, ip })
 }
 
 /// Unlike [`Value::as_items`], this refuses sets and pushes.
@@ -141,23 +154,23 @@ mod tests {
 
     #[test]
     fn a_node_without_a_name_is_the_one_that_was_asked() {
-        for host in ["$0 ", "$-1", "_"] {
+        for host in ["$0 ", "$1 ?", "$-1", "_"] {
             let reply = format!("*1 *3 :5 :5 *3 {host} :9 $2 id");
             assert_eq!(words(&reply), ["5-5=seed:9"], "{host}");
         }
     }
 
-    /// Such a node has no `cluster-announce-hostname`. It may be on any host.
+    /// No node has a `cluster-announce-hostname`. If the cluster has only one host, its IP address may be behind a NAT.
     #[test]
-    fn a_node_with_an_unknown_name_is_at_its_ip_address() {
-        for (details, found) in [
-            ("*2 $2 ip $3 ::1", "5-5=[::1]:9"),
-            ("%2 $1 a $1 b $2 ip $3 ::1", "5-5=[::1]:9"),
-            ("%1 $2 ip $0 ", "5-5=seed:9"),
-            ("%0", "5-5="),
-        ] {
-            let reply = format!("*1 *3 :5 :5 *4 $1 ? :9 $2 id {details}");
-            assert_eq!(words(&reply), [found], "{details}");
+    fn a_primary_with_an_unknown_name_is_at_its_ip_address_if_there_are_several_hosts() {
+        let first = "*4 $1 ? :9 $1 a *2 $2 ip $3 ::1";
+        for (ip, found) in [("::1", "5-5=seed:9"), ("::2", "5-5=[::1]:9")] {
+            let other = format!("*4 $1 ? :8 $1 b %2 $1 x $1 y $2 ip $3 {ip}");
+            let with_primary = format!("*2 *3 :5 :5 {first} *3 :6 :6 {other}");
+            let with_replica = format!("*1 *4 :5 :5 {first} {other}");
+            for reply in [with_primary, with_replica] {
+                assert_eq!(words(&reply).first().unwrap(), found, "{reply}");
+            }
         }
     }
 
