@@ -309,10 +309,11 @@ impl Context {
             until: self.now,
         };
         let keys_end = self.keys_end(self.config.max_ttl);
-        let release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
+        let mut release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
+        // after `NOSCRIPT`, the caller's next command would overtake the release, and that of a mark would not be repeated
+        release.needs_text = true;
         let id = self.add_release(release);
-        // with the text of the script: after `NOSCRIPT`, the caller's next command would overtake the release
-        self.send_release(id, self.nodes.connected, true);
+        self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
     }
 
@@ -494,8 +495,7 @@ impl Context {
         if let Some(release) = release
             && release.redirect(self.now, node, to, connected)
         {
-            // with the text of the script, for the same reason as in `delete_key`; the release of a mark is not even repeated
-            self.send_release(id, connected, true);
+            self.send_release(id, connected, false);
         }
         self.settle_release(id);
     }

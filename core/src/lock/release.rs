@@ -64,6 +64,8 @@ pub(crate) struct PendingRelease {
     may_overtake: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
     reloaded: NodeSet,
+    /// Each node gets the text of the script, not only its digest.
+    pub(super) needs_text: bool,
     /// Redirects between the nodes of a cluster.
     pub(crate) redirects: Redirects,
     pub(crate) released: NodeSet,
@@ -118,6 +120,7 @@ impl PendingRelease {
             in_doubt: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
             reloaded: NodeSet::EMPTY,
+            needs_text: false,
             redirects: Redirects::NONE,
             released: NodeSet::EMPTY,
             missing: NodeSet::EMPTY,
@@ -181,7 +184,7 @@ impl PendingRelease {
         let successor = self.successor.take().map(|it| *it);
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
-            full_text,
+            full_text: full_text || self.needs_text,
             ..Command::new((sender, 0), to, self.keys.clone(), instruction)
         };
         let mut delete_on = to;

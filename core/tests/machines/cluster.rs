@@ -998,14 +998,16 @@ fn a_primary_stays_if_another_node_has_no_address_for_it() {
     assert_eq!(world.client.voters(b"foo"), Some(b.into()));
 }
 
-/// The release of a mark is never repeated, so it would be lost after `NOSCRIPT`.
+/// After `NOSCRIPT`, the caller's next command would overtake the release. And the release of a mark is never repeated.
 #[test]
-fn the_release_of_a_mark_takes_its_script_along_to_another_node() {
-    let mut world = World::halves();
-    world.client.unlock(world.now, "foo", Owner::DONE).unwrap();
-    world.sent("b");
-    world.receive("b", &World::ask("a"));
-    assert!(world.sent("a").contains("\r\nEVAL\r\n"));
+fn unlock_takes_its_script_along_to_another_node() {
+    for owner in [Owner::DONE, Owner::new(ClientId::from_random([7; 16]), 1)] {
+        let mut world = World::halves();
+        world.client.unlock(world.now, "foo", owner).unwrap();
+        world.sent("b");
+        world.receive("b", &World::ask("a"));
+        assert!(world.sent("a").contains("\r\nEVAL\r\n"));
+    }
 }
 
 /// By the time that the other node is connected, the job may have run again.
@@ -1182,7 +1184,7 @@ fn a_redirected_handover_releases_before_it_acquires() {
     world.receive("b", &World::ask("a"));
     let sent = world.sent("a");
     let (release, acquire) = sent.split_once(script::ACQUIRE.sha).unwrap();
-    assert!(release.contains(script::RELEASE.text) && release.contains(&owner));
+    assert!(release.contains(script::RELEASE.sha) && release.contains(&owner));
     assert!(!acquire.contains(&owner), "the next one's own");
     assert_eq!(sent.matches("ASKING").count(), 2);
     world.receive("a", &format!("+OK\r\n:1\r\n+OK\r\n{DONE}"));
@@ -1649,7 +1651,7 @@ fn a_node_without_slots_stays_while_something_is_to_be_sent_to_it() {
         .client
         .handle_input(now, b, World::ask("c").as_bytes());
     world.client.handle_input(now, c, slots.as_bytes());
-    assert!(world.sent("c").contains(script::RELEASE.text));
+    assert!(world.sent("c").contains(script::RELEASE.sha));
 }
 
 #[test]
