@@ -201,7 +201,10 @@ impl Handshake {
                 return Err(OtherServer::Replica.into());
             }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
-            (HandshakeStep::RaiseScore, Some(error)) if error.code() == "NOPERM" => {
+            (HandshakeStep::RaiseScore, Some(error))
+                if error.code() == "NOPERM"
+                    || error.message().starts_with("ERR unknown command") =>
+            {
                 self.info.cannot_count = Some(error);
             }
             // `NOSCRIPT` is the expected reply; a permanent error means that the server refuses scripts
