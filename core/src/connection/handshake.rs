@@ -3,8 +3,8 @@
 //! ```text
 //! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3, if the reply is a map
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
-//! [SELECT db], INFO server, INFO memory; trials: CLIENT KILL, EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS];
-//!   [CLIENT ID, CLIENT SETNAME], SCRIPT LOAD x 7 (one write)
+//! [SELECT db], INFO server, INFO memory, a trial of CLIENT KILL, SCRIPT LOAD x 7,
+//!   trials of EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS]; [CLIENT ID, CLIENT SETNAME] (one write)
 //! [TIME, if INFO has no time]
 //! [CLIENT KILL ID old] ────────────────────> ready
 //! ```
@@ -279,6 +279,12 @@ impl Handshake {
             HandshakeStep::TryKill,
             &[b"CLIENT", b"KILL", b"ID", NO_CLIENT],
         );
+        for script in script::ALL {
+            let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
+            self.ask(out, HandshakeStep::Optional, &command);
+        }
+        // The next commands block while the server pauses writes, so little may follow them. If Valkey 9.1 has read half of a
+        // later command by then, it stops answering (valkey #4531).
         self.ask(out, HandshakeStep::Scripts, &[b"EVALSHA", NO_SCRIPT, b"0"]);
         // `XX`: as there is no such member, nothing is written
         let zadd: [&[u8]; 7] = [b"ZADD", COUNTERS, b"XX", b"GT", b"CH", b"0", b"-"];
@@ -296,10 +302,6 @@ impl Handshake {
                 let command: [&[u8]; 3] = [b"CLIENT", b"SETNAME", name.as_bytes()];
                 self.ask(out, HandshakeStep::Optional, &command);
             }
-        }
-        for script in script::ALL {
-            let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
-            self.ask(out, HandshakeStep::Optional, &command);
         }
     }
 

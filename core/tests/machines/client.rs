@@ -36,7 +36,6 @@ fn debug_texts_show_no_password() {
     wire.receive(HELLO);
     wire.receive("+OK\r\n");
     wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     wire.sent();
     wire.client.set_credentials(wire.now, node(0), credentials);
     check(&wire);
@@ -62,10 +61,9 @@ fn nothing_is_sent_behind_hello_before_its_answer() {
         "no lock before the handshake is done"
     );
     wire.receive("+OK\r\n");
-    wire.receive(&info(RUN));
-    wire.receive(&"+a\r\n".repeat(script::ALL.len() - 1));
+    wire.receive(info(RUN).trim_end());
     assert_eq!(wire.sent(), "");
-    wire.receive("+a\r\n");
+    wire.receive("\r\n");
     assert!(wire.sent().contains("EVALSHA"));
 }
 
@@ -94,10 +92,11 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
         ] {
             assert!(rest.contains(part), "{part} in {rest}");
         }
-        wire.receive("+OK\r\n$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-NOSCRIPT\r\n-ERR\r\n:7\r\n+OK\r\n");
+        wire.receive("+OK\r\n$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-ERR unknown command\r\n");
         wire.receive(&"-NOPERM\r\n".repeat(script::ALL.len() - 1));
+        wire.receive("-NOSCRIPT\r\n-ERR\r\n:7\r\n");
         assert!(wire.client.problem(wire.now, node(0)).is_some());
-        wire.receive("-ERR unknown command\r\n");
+        wire.receive("+OK\r\n");
         assert_eq!(
             wire.client.problem(wire.now, node(0)),
             None,
@@ -169,7 +168,6 @@ fn the_previous_connection_is_killed_only_if_the_server_did_not_restart() {
         wire.receive(&HELLO.replace("42", "43"));
         wire.sent();
         wire.receive(&info(run_id));
-        wire.receive(&"+x\r\n".repeat(script::ALL.len()));
         let kill = "*4\r\n$6\r\nCLIENT\r\n$4\r\nKILL\r\n$2\r\nID\r\n$2\r\n42\r\n";
         assert_eq!(wire.sent(), if kills { kill } else { "" });
         assert_eq!(wire.client.problem(wire.now, node(0)).is_some(), kills);
@@ -621,7 +619,6 @@ fn late_bytes_of_an_old_connection_answer_nothing() {
     wire.receive(HELLO);
     wire.sent();
     wire.receive(&info(&RUN.replace('a', "b")));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     wire.acquire();
     assert!(wire.sent().contains("key"));
     wire.events();
@@ -692,7 +689,6 @@ fn half_a_reply_ends_with_its_connection() {
     wire.receive(HELLO);
     wire.sent();
     wire.receive(&info(&RUN.replace('a', "b")));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     assert_eq!(wire.client.problem(wire.now, node(0)), None);
 }
 
@@ -753,7 +749,6 @@ fn credentials_that_change_during_a_handshake_are_used_after_it() {
     wire.receive(HELLO);
     wire.receive("+OK\r\n");
     wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     assert_eq!(wire.client.problem(wire.now, node(0)), None, "ready");
     assert!(
         wire.sent().contains("fresh"),

@@ -133,7 +133,6 @@ fn a_user_without_scripts_is_told_what_to_allow() {
     wire.connect();
     wire.receive(HELLO);
     wire.receive(&info(&"a".repeat(40)).replace("NOSCRIPT No matching script.", refusal));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     let problem = wire.client.problem(wire.now, node(0)).unwrap();
     assert!(problem.is_permanent());
     let words = format!("this user may not run scripts there ({refusal}): allow EVAL and EVALSHA");

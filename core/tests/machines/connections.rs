@@ -64,7 +64,6 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
         let mut wire = greeting(config);
         wire.receive(HELLO);
         wire.receive(&answers);
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         assert_eq!(wire.client.problem(wire.now, node(0)), expected, "{accept}");
     }
 }
@@ -264,8 +263,6 @@ fn ready() -> Session<u8> {
     receive(&mut session, now, HELLO);
     sent(&mut session, now);
     receive(&mut session, now, &info(RUN));
-    sent(&mut session, now);
-    receive(&mut session, now, &"+OK\r\n".repeat(script::ALL.len()));
     session
 }
 
@@ -320,7 +317,6 @@ fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
     wire.receive(HELLO);
     wire.sent();
     wire.receive(&info(&format!("{RUN}\r\nuptime_in_seconds:9999")));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     for (now, seconds, has_jumped) in [(0, 1_700_000_000, false), (15_000, 1_700_000_017, true)] {
         wire.to(at(now));
         assert!(wire.sent().contains("TIME"));
@@ -633,7 +629,7 @@ fn a_server_that_fails_after_the_handshake_is_tried_less_and_less_often() {
 #[test]
 fn a_node_where_kill_is_forbidden_is_used_with_caution() {
     let answers = info(RUN);
-    let forbidden = answers.replace(":0\r\n-NOSCRIPT", "-NOPERM kill\r\n-NOSCRIPT");
+    let forbidden = answers.replace(":0\r\n+sha", "-NOPERM kill\r\n+sha");
     // a wrong configuration matters more than a missing right
     let in_cluster = forbidden.replace("redis_version:7.0.15", "redis_mode:cluster\r\n");
     for (answers, caution) in [
@@ -647,7 +643,6 @@ fn a_node_where_kill_is_forbidden_is_used_with_caution() {
         wire.receive(HELLO);
         wire.sent();
         wire.receive(&answers);
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         assert_eq!(wire.client.warning(node(0)), caution);
     }
@@ -665,7 +660,6 @@ fn a_right_that_was_missing_is_noticed_while_the_server_is_up() {
         wire.receive(HELLO);
         wire.sent();
         wire.receive(answers);
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         if wire.sent().contains("KILL") {
             wire.receive(":0\r\n"); // the connection before this one is closed
         }
@@ -765,7 +759,6 @@ fn a_node_that_became_a_replica_is_connected_anew() {
         wire.connect();
         wire.receive(HELLO);
         wire.receive(&info("b"));
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         wire.events();
         wire.sent();
@@ -804,7 +797,6 @@ fn a_node_that_is_busy_or_loading_gets_no_commands_until_it_is_back() {
         wire.connect();
         wire.receive(HELLO);
         wire.receive(&info(RUN));
-        wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
         assert!(wire.sent().ends_with("ID\r\n$2\r\n42\r\n"), "CLIENT KILL");
         wire.receive(":0\r\n");
         let sent = commands(wire.sent().as_bytes());
@@ -1063,7 +1055,6 @@ fn shake_hands(wire: &mut Wire) {
     wire.receive(HELLO);
     wire.sent();
     wire.receive(&info(RUN));
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
 }
 
 /// A release fills the node, and then the node answers the open acquire: its token is too low.

@@ -44,7 +44,6 @@ pub(crate) fn greeted(config: Config, trial: &str) -> Wire {
     wire.receive(HELLO);
     wire.receive(&info(RUN));
     wire.receive(trial);
-    wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
     wire.events();
     wire.sent();
     wire
@@ -199,7 +198,6 @@ fn a_connection_that_ends_between_the_two_answers_leaves_a_release() {
             wire.sent();
             wire.receive(&HELLO.replace("42", "43"));
             wire.receive(&[&info(RUN), trial].concat());
-            wire.receive(&"+OK\r\n".repeat(script::ALL.len()));
             wire.receive(":1\r\n");
             assert!(wire.sent().contains(script::RELEASE.sha), "{received:?}");
         }

@@ -24,6 +24,8 @@ on_each_make!(
     a_long_value_of_another_program_does_not_end_the_connection,
     a_mark_that_is_refused_does_not_extend_the_lease,
     a_release_deletes_and_reports_only_our_keys,
+    a_server_without_zadd_does_not_vote,
+    a_short_pause_of_writes_does_not_stop_the_handshake,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
 );
@@ -43,6 +45,21 @@ fn a_long_value_of_another_program_does_not_end_the_connection(plain: &Options) 
     let found = smol::block_on(client.inspect("picture")).unwrap();
     let (owner, left) = ("x".repeat(1_024).into(), None);
     assert_eq!(found.holder, Holder::Held { owner, left });
+}
+
+/// The handshake sends 20 kB of scripts. Valkey 9.1 stops answering if a command before them blocks.
+fn a_short_pause_of_writes_does_not_stop_the_handshake(plain: &Options) {
+    let server = Server::start(plain);
+    Connection::to(&server).order(&["CLIENT", "PAUSE", "500", "WRITE"]);
+    let client = client(&server.url(), Fencing::On);
+    smol::block_on(client.ready(Duration::from_secs(4))).unwrap();
+}
+
+fn a_server_without_zadd_does_not_vote(plain: &Options) {
+    let server = Server::start(&plain.clone().with_line("rename-command ZADD \"\""));
+    let error = smol::block_on(client(&server.url(), Fencing::On).ready(PATIENCE)).unwrap_err();
+    assert!(error.to_string().contains("allow ZADD"), "{error}");
+    smol::block_on(client(&server.url(), Fencing::Off).ready(PATIENCE)).unwrap();
 }
 
 /// The user loses two rights during a job.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorlock_core::{
     AcquireRequest, ClusterConfig, Config, Conn, CoreClient, Endpoint, Event, Fairness, Fencing,
-    Instant, LockId, NodeId, Output, Problem, Replication, RestartCheck, Ttl, Wait, server::script,
+    Instant, LockId, NodeId, Output, Problem, Replication, RestartCheck, Ttl, Wait,
 };
 
 use super::wire::{HELLO, Outputs, RUN, info, written};
@@ -172,7 +172,6 @@ impl World {
         self.sent(host);
         self.receive(host, &info(RUN));
         self.receive(host, self.trial);
-        self.receive(host, &"+OK\r\n".repeat(script::ALL.len()));
         // a seed waits for the first map; these keys are in both halves of the slots
         let has_map = [b"bar", b"foo"]
             .iter()

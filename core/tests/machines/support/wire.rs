@@ -99,7 +99,6 @@ impl Wire {
         self.receive(HELLO);
         self.sent();
         self.receive(info);
-        self.receive(&"+OK\r\n".repeat(script::ALL.len()));
     }
 
     /// A ready client with fencing. Its server has a clock and can raise a score, so the client takes free locks without a script.
@@ -186,10 +185,11 @@ pub(crate) fn commands(mut bytes: &[u8]) -> Vec<Vec<String>> {
 /// Replies of a server that runs scripts, but can't raise a score.
 const TRIALS: &str = "-NOSCRIPT No matching script.\r\n-ERR syntax error\r\n";
 
-/// Replies to `INFO server`, `INFO memory` and the test calls.
+/// Replies to `INFO server`, `INFO memory`, `SCRIPT LOAD` and the test calls.
 pub(crate) fn info(run_id: &str) -> String {
     let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{run_id}\r\nuptime:1\r\n");
     let memory = "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n";
     let info = |text: &str| format!("={}\r\ntxt:{text}\r\n", text.len() + 4);
-    format!("{}{}:0\r\n{TRIALS}", info(&text), info(memory))
+    let loaded = "+sha\r\n".repeat(script::ALL.len());
+    format!("{}{}:0\r\n{loaded}{TRIALS}", info(&text), info(memory))
 }
