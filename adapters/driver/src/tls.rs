@@ -384,6 +384,9 @@ fn explained(error: io::Error) -> io::Error {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it needs a client certificate: give one with its key"
         }
+        Error::AlertReceived(AlertDescription::ProtocolVersion) => {
+            "it accepts neither TLS 1.2 nor TLS 1.3: change its tls-protocols"
+        }
         Error::AlertReceived(AlertDescription::HandshakeFailure) => {
             "it may need a client certificate. If not, quorlock does not support its ciphers or its key"
         }
