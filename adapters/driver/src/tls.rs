@@ -36,8 +36,12 @@ const HUNG_UP: [io::ErrorKind; 2] = [io::ErrorKind::BrokenPipe, io::ErrorKind::C
 const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may \
     drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
 
-/// The TLS settings for nodes and sentinels with `rediss://` URLs. By default, the client trusts the same certificates as
-/// the operating system.
+/// The TLS settings for nodes and sentinels with `rediss://` URLs. They need the feature `tls`. By default, the client trusts the
+/// same certificates as the operating system.
+///
+/// That feature turns on the feature `ring` of rustls. If your program also has `aws-lc-rs`, the default of rustls, call
+/// `rustls::crypto::aws_lc_rs::default_provider().install_default()` at its start. Otherwise rustls can't choose between the two,
+/// and your own TLS code may panic. quorlock uses the provider that you install.
 ///
 /// ```
 /// use quorlock_driver::Tls;

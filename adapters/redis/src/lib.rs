@@ -1,4 +1,5 @@
-//! Distributed locks for programs that use [`redis`], over the connections that the program already has.
+//! Distributed locks for programs that use [`redis`], over the connections that the program already has. This example needs the
+//! feature `connection-manager` of redis-rs.
 //!
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
