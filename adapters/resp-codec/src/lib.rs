@@ -9,6 +9,9 @@ use quorlock_resp::{
 };
 use tokio_util::codec;
 
+/// The types of frames, values and limits.
+pub use quorlock_resp as resp;
+
 /// The client's side of a connection: writes commands and reads replies.
 ///
 /// A command is anything that iterates over texts, such as `["GET", "key"]`. The replies are in the order of the commands,
