@@ -123,7 +123,7 @@ impl CoreClient {
         cluster.due = Instant::NEVER;
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
-            // the primaries may be back before the seeds, and a holder can't wait for those
+            // a holder keeps its primaries, because they may be back before the seeds
             if !self.locks.table.holds_lock() {
                 self.make_room(self.dead_nodes());
             }

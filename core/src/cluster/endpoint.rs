@@ -32,7 +32,7 @@ impl Endpoint {
         Self::checked(host, port)
     }
 
-    /// Whether a node writes this if it has no host to announce.
+    /// Whether `host` is a placeholder of a node that has no host to announce.
     pub(crate) fn is_no_host(host: &str) -> bool {
         matches!(host, "" | "?")
     }

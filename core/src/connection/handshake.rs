@@ -283,8 +283,8 @@ impl Handshake {
             let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
             self.ask(out, HandshakeStep::Optional, &command);
         }
-        // The next commands block while the server pauses writes, so little may follow them. If Valkey 9.1 has read half of a
-        // later command by then, it stops answering (valkey #4531).
+        // The next commands block while the server pauses writes. If Valkey 9.1 has read only part of a later command by then, it
+        // stops answering (valkey #4531). So the long scripts come first.
         self.ask(out, HandshakeStep::Scripts, &[b"EVALSHA", NO_SCRIPT, b"0"]);
         // `XX`: as there is no such member, nothing is written
         let zadd: [&[u8]; 7] = [b"ZADD", COUNTERS, b"XX", b"GT", b"CH", b"0", b"-"];
