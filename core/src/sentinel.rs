@@ -15,6 +15,7 @@
 //! or names its role in the reply to `HELLO`. Then the client asks the sentinel again.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use bytes::{Buf, BytesMut};
 
 use quorlock_resp::{DecodeError, DecodeLimits, Decoder, Value, encode};
@@ -231,18 +232,19 @@ fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelEr
     if items.next().and_then(text) != Some("message") {
         return Ok(None);
     }
-    // the positions of the name and of the new host; the port follows the host
-    let (name_at, host_at) = match items.next().and_then(text) {
-        Some(PROMOTIONS) => (5, 2),
-        _ => (0, 3),
+    let channel = items.next().and_then(text);
+    let message = items.next().and_then(text).unwrap_or_default();
+    // the name of a primary may have spaces
+    let words: Vec<&str> = message.split(' ').collect();
+    let ((Some(PROMOTIONS), [_, _, host, port, "@", named @ .., _, _])
+    | (Some(SWITCHES), [named @ .., _, _, host, port])) = (channel, &*words)
+    else {
+        return Err(SentinelError::Unexpected);
     };
-    let message = items.next().and_then(text);
-    let message = message.ok_or(SentinelError::Unexpected)?;
-    let word = |at| message.split(' ').nth(at);
-    if word(name_at) != Some(name) {
+    if named.join(" ") != name {
         return Ok(None);
     }
-    let endpoint = endpoint(word(host_at), word(host_at + 1));
+    let endpoint = endpoint(Some(host), Some(port));
     endpoint.map(Some).ok_or(SentinelError::Unexpected)
 }
 
@@ -341,6 +343,21 @@ mod tests {
             let text = alloc::format!("slave r 127.0.0.1 7005 @ {name} 127.0.0.1 7004");
             let promoted = message(&text).replace("14\r\n+switch-master", "15\r\n+promoted-slave");
             assert_eq!(receive(&mut sentinel, &promoted), expected);
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_primary_may_have_spaces() {
+        for (name, is_ours) in [("my orders", true), ("my", false), ("my orders too", false)] {
+            let switch = message(&alloc::format!("{name} old 1 new 2"));
+            let promoted = message(&alloc::format!("slave new:2 new 2 @ {name} old 1"));
+            let promoted = promoted.replace("14\r\n+switch-master", "15\r\n+promoted-slave");
+            for text in [switch, promoted] {
+                let mut sentinel = Sentinel::new("my orders");
+                receive(&mut sentinel, &[EPOCH, ADDRESS].concat()).expect("an address");
+                let expected = is_ours.then(|| Endpoint::new("new", 2));
+                assert_eq!(receive(&mut sentinel, &text), Ok(expected), "{text}");
+            }
         }
     }
 
