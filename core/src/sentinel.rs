@@ -104,6 +104,9 @@ pub enum SentinelError {
     /// It does not know a primary with this name.
     #[error("it knows no primary named {0:?}")]
     UnknownName(Box<str>),
+    /// It knows the primary by a host name, and has found no address for it.
+    #[error("it can't resolve the host name of the primary")]
+    Unresolved,
 }
 
 impl Sentinel {
@@ -223,6 +226,9 @@ fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
     let mut items = items(reply)?;
     let host = items.next().and_then(text);
     let port = items.next().and_then(text);
+    if host == Some("") {
+        return Err(SentinelError::Unresolved);
+    }
     endpoint(host, port).ok_or(SentinelError::Unexpected)
 }
 
@@ -420,7 +426,7 @@ mod tests {
                 SentinelError::Unexpected,
             ),
             ("*1\r\n$1\r\nh\r\n", SentinelError::Unexpected),
-            ("*2\r\n$0\r\n\r\n$1\r\n1\r\n", SentinelError::Unexpected),
+            ("*2\r\n$0\r\n\r\n$1\r\n1\r\n", SentinelError::Unresolved),
             ("*2\r\n$1\r\nh\r\n$1\r\n0\r\n", SentinelError::Unexpected),
             (
                 "*2\r\n$1\r\nh\r\n$5\r\n65536\r\n",
