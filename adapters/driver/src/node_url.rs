@@ -310,7 +310,7 @@ pub enum UrlFault {
     /// The text before the last `@` has a parameter such as `password=`. So that `@` is probably a part of its value.
     #[error("write `@` in a query as %40")]
     QueryAt,
-    /// A parameter follows the path without a `?`. Or the name of the primary contains `&` or `=`.
+    /// A parameter follows the path without a `?`. Or the name of the primary contains `&` or `=` without an escape.
     #[error("write `?` before the first parameter, and `&` before the others")]
     QueryMark,
     /// No node has a URL with this scheme.
@@ -513,12 +513,12 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     }
     let credentials = credentials(username, password).map_err(|_| UrlFault::SentinelPassword)?;
     let (name, database) = url.path.split_once('/').unwrap_or((url.path, ""));
+    if name.contains(['&', '=']) {
+        return Err(UrlFault::QueryMark);
+    }
     let name = decoded(name, "name")?;
     if name.is_empty() {
         return Err(UrlFault::NameMissing);
-    }
-    if name.contains(['&', '=']) {
-        return Err(UrlFault::QueryMark);
     }
     let target = Target::Watched(Arc::new(Sentinels {
         name,
@@ -1054,6 +1054,7 @@ mod tests {
         for text in [
             "0:6379",
             "redis:6379",
+            "redis+sentinel://a/b%3Dc",
             "redis/2",
             "/run//redis@6379/r.sock?pass=a:b@c",
             "redis:s3cret@a",
