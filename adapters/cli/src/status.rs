@@ -88,7 +88,7 @@ pub(crate) fn status(
             complain(reason);
         }
         for (name, error) in refusals {
-            note_refusal(&mut nodes, &name, error);
+            note_problem(&mut nodes, &name, Problem::Server(error));
         }
         // a node can delete a key even if it does not vote
         let exit = match (unlock, kept) {
@@ -182,21 +182,24 @@ async fn refused_writes(
     refusals
 }
 
-fn note_refusal(nodes: &mut [NodeStatus], name: &str, error: ServerError) {
+fn note_problem(nodes: &mut [NodeStatus], name: &str, problem: Problem) {
     if let Some(node) = nodes.iter_mut().find(|node| node.name == name) {
-        node.problem.get_or_insert(Problem::Server(error));
+        node.problem.get_or_insert(problem);
     }
 }
 
-/// A node that refuses to read the key would also refuse to lock it, so it does not vote. A key of another type is no fault of the
-/// node.
+/// A node that refuses to read the key would also refuse to lock it, so it does not vote. Nor does a node of a cluster that can't
+/// name the primary of the key. A key of another type is no fault of the node.
 fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     for (name, stored) in &status.nodes {
-        if let Err(CommandError::Refused(error)) = stored
-            && error.code() != "WRONGTYPE"
-        {
-            note_refusal(nodes, name, error.clone());
-        }
+        let problem = match stored {
+            Err(CommandError::Refused(error)) if error.code() != "WRONGTYPE" => {
+                Problem::Server(error.clone())
+            }
+            Err(CommandError::NotSent(Problem::NoAddress)) => Problem::NoAddress,
+            _ => continue,
+        };
+        note_problem(nodes, name, problem);
     }
 }
 
@@ -317,6 +320,24 @@ mod tests {
             assert!(after_silence(now).is_some_and(|it| it.contains("--wait")));
         }
         assert_eq!(after_silence(Holder::Free), None);
+    }
+
+    /// The primary of the key has no TLS port yet, so another node answers with `MOVED 5 host:0`.
+    #[test]
+    fn a_node_that_names_no_primary_for_the_key_does_not_vote() {
+        let (name, problem, warning) = (String::new(), None, None);
+        let mut nodes = [NodeStatus {
+            name,
+            problem,
+            warning,
+        }];
+        let mut status = of_one_node(Holder::Free);
+        status.nodes.push((
+            String::new(),
+            Err(CommandError::NotSent(Problem::NoAddress)),
+        ));
+        note_refused_reads(&mut nodes, &status);
+        assert_eq!(votes(&nodes), 0);
     }
 
     /// One of four nodes is silent, and another one has a key after `unlock`.

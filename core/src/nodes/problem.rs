@@ -168,8 +168,8 @@ impl fmt::Display for Problem {
             Self::Marked => f.write_str("it has marked the job as done"),
             Self::NothingToAdopt => f.write_str("it does not have the lock of the ticket"),
             Self::NoAddress => f.write_str(
-                "it names no address for the primary of the key; if that lasts, check cluster-preferred-endpoint-type and \
-                 cluster-announce-hostname on the servers",
+                "it names no address for the primary of the key; if that lasts, check cluster-preferred-endpoint-type, \
+                 cluster-announce-hostname and tls-port on the servers",
             ),
             Self::Moving => f.write_str("the key's hash slot is moving to another node"),
             // Valkey can limit a user to some databases
