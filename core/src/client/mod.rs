@@ -27,7 +27,7 @@ use crate::request::{AcquireRequest, ExtendRequestError, InspectFor, RequestErro
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::timers::Timers;
-use crate::wire::command::{Command, CommandId, Operation, TIME};
+use crate::wire::command::{Command, CommandId, Operation, PING, TIME};
 use crate::wire::reply::{Answer, CommandError};
 use crate::wire::server_error::ServerError;
 
@@ -112,7 +112,7 @@ pub enum Output {
 
 impl Output {
     /// What to write on the second connection of a [`Probe`](Self::Probe): `PING`.
-    pub const PROBE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+    pub const PROBE: &[u8] = PING;
 }
 
 impl CoreClient {
@@ -752,13 +752,14 @@ impl CoreClient {
             self.link_timers.set(node.index(), now);
             return;
         }
+        let nudge_at = link.nudge(now);
         match link.duty(now, &timing) {
             LinkDuty::Connect => self.connect(node),
             LinkDuty::Disconnect(reason) => {
                 let problem = Problem::Disconnected(reason.into());
                 self.cut(node, problem);
             }
-            LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at),
+            LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at.min(nudge_at)),
             LinkDuty::Ping => {
                 // the answer also shows whether the clock of the server has jumped
                 link.session
@@ -767,7 +768,7 @@ impl CoreClient {
             }
             LinkDuty::Probe(next) => {
                 link.probe_again_at(next);
-                self.link_timers.set(node.index(), next);
+                self.link_timers.set(node.index(), next.min(nudge_at));
                 self.outputs.extend(link.conn.map(Output::Probe));
             }
             LinkDuty::Stalled => {
@@ -786,7 +787,10 @@ impl CoreClient {
 
     /// Makes sure that the client checks the connection when the next answer is overdue, or earlier.
     fn watch(&mut self, node: NodeId) {
-        let look_at = self.locks.cx.now + self.config.timing.stall_after;
+        let Some(link) = self.links.get(node.index()) else {
+            return;
+        };
+        let look_at = self.locks.cx.now + link.first_check(&self.config.timing);
         let set = self.link_timers.get(node.index());
         self.link_timers
             .set(node.index(), set.map_or(look_at, |at| at.min(look_at)));

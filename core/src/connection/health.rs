@@ -14,7 +14,7 @@ use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::random::Random;
-use crate::wire::command::{CommandId, Operation};
+use crate::wire::command::{CommandId, Operation, PING};
 use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
@@ -22,6 +22,9 @@ use crate::wire::reply::Answer;
 /// How long a silent connection may go on after the server has answered on another one. After a pause, a server answers on all
 /// connections at nearly the same time.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
+
+/// How often a silent server gets a `PING`, if it [needs](crate::commands::ServerInfo::needs_nudges) that.
+const NUDGE_AFTER: Duration = Duration::from_millis(100);
 
 /// How many silent handshakes in a row a probe may end. During a failover, a proxy may send more than one connection to the dead
 /// server. The limit is for servers that answer the probe at once and the handshake slowly, for example because they check the
@@ -87,6 +90,8 @@ pub(crate) struct Link {
     probe_at: Instant,
     /// When the server last answered on a second connection.
     probed: Option<Instant>,
+    /// When the client last sent a `PING` to [nudge](Self::nudge) the server.
+    nudged: Instant,
 }
 
 /// Commands that get their answers from the reply to another command.
@@ -156,6 +161,7 @@ impl Link {
             replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
             probed: None,
+            nudged: Instant::ORIGIN,
             counted: 0,
             phase: LinkPhase::Waiting,
             deferred: Deferred::default(),
@@ -254,6 +260,39 @@ impl Link {
             && self.ready_since + timing.ping_after <= now
     }
 
+    /// How soon after a command the timer must check the connection.
+    pub(crate) fn first_check(&self, timing: &Timing) -> Duration {
+        if self.session.info().needs_nudges {
+            timing.stall_after.min(NUDGE_AFTER)
+        } else {
+            timing.stall_after
+        }
+    }
+
+    /// Sends a `PING` if the server is silent and may have stopped reading. Returns when to call this again.
+    pub(crate) fn nudge(&mut self, now: Instant) -> Instant {
+        if !self.session.info().needs_nudges || self.session.in_flight() == 0 {
+            return Instant::NEVER;
+        }
+        let Some(since) = self.waiting_since() else {
+            // only nudges are open, so the next command will not set the timer
+            return now + NUDGE_AFTER;
+        };
+        let due = since.max(self.session.answered()).max(self.nudged) + NUDGE_AFTER;
+        if due > now {
+            return due;
+        }
+        self.nudged = now;
+        self.session.send(now, NodeRequest::Unchecked, PING);
+        now + NUDGE_AFTER
+    }
+
+    /// When the oldest open command was sent. Nudges do not count: otherwise a distant server would get them without end, and each
+    /// of them could stall it.
+    fn waiting_since(&self) -> Option<Instant> {
+        self.session.waiting_since_without(&NodeRequest::Unchecked)
+    }
+
     /// What the timer has to do at `now`.
     pub(crate) fn duty(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
         match self.phase {
@@ -295,7 +334,7 @@ impl Link {
             // a command that is not written yet cannot be overdue
             return LinkDuty::LookAt(now + timing.stall_after);
         }
-        let Some(since) = self.session.waiting_since() else {
+        let Some(since) = self.waiting_since() else {
             let ping_at = self.session.answered() + timing.ping_after;
             return if ping_at <= now {
                 LinkDuty::Ping
@@ -350,7 +389,7 @@ impl Link {
     /// Whether a stalled node has answered enough to be used again.
     pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
         let is_recent = |at| at + self.stall_after(timing) > now;
-        self.phase == LinkPhase::Stalled && self.session.waiting_since().is_none_or(is_recent)
+        self.phase == LinkPhase::Stalled && self.waiting_since().is_none_or(is_recent)
     }
 
     /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer

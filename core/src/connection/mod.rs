@@ -393,6 +393,16 @@ impl<T> Session<T> {
         self.queue.front().map(|expected| expected.sent)
     }
 
+    /// Like [`waiting_since`](Self::waiting_since), but leaves out the commands with this tag.
+    pub(crate) fn waiting_since_without(&self, ignored: &T) -> Option<Instant>
+    where
+        T: PartialEq,
+    {
+        let counts =
+            |it: &&Expected<T>| !matches!(&it.kind, CommandKind::Command(tag) if tag == ignored);
+        self.queue.iter().find(counts).map(|expected| expected.sent)
+    }
+
     /// When the server last sent a reply, or else when the connection was opened. Pushes do not count, not even the one that
     /// confirms a subscription.
     #[must_use]

@@ -70,6 +70,9 @@ pub struct ServerInfo {
     pub first_incarnation: bool,
     /// Whether the server belongs to a cluster, so that all keys of a command must be in one hash slot.
     pub in_cluster: bool,
+    /// Whether the server may stop reading a pipeline after one of its commands has blocked, until more bytes arrive. Valkey 9 does
+    /// that (valkey #4531). So if its answers are late, send it a `PING` now and then.
+    pub needs_nudges: bool,
     /// Whether the server can send messages at any time, as RESP3 allows.
     pub pushes: bool,
     /// The error of the server, if it refuses `INFO`. Then the run id, the uptime and the clock are unknown.
@@ -90,6 +93,7 @@ impl ServerInfo {
         // Valkey calls this field `server_mode`
         let mode = field(info, b"redis_mode").or_else(|| field(info, b"server_mode"));
         self.in_cluster = mode == Some(b"cluster");
+        self.needs_nudges = field(info, b"valkey_version").is_some_and(|it| it.starts_with(b"9."));
         self.first_incarnation = field(info, b"quorlock_first_incarnation") == Some(b"1");
         self.set_clock(server_us, asked, heard);
     }

@@ -17,6 +17,9 @@ use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
 
+/// Asks a server for any answer.
+pub(crate) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
 /// Asks a server for its time.
 pub(crate) const TIME: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 

@@ -1048,6 +1048,44 @@ fn a_slow_connection_does_not_make_the_line_give_up() {
     assert!(wire.sent().contains("second"));
 }
 
+/// A client of this version of Valkey. It has sent an acquire, and got the grant after 350 ms.
+fn after_slow_grant(version: &str) -> Wire {
+    let server = info(&format!("{RUN}\r\nvalkey_version:{version}"));
+    let mut wire = Wire::ready_with(config(1), &server);
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    wire.client.acquire(wire.now, request).unwrap();
+    let expected = if version.starts_with('9') { 3 } else { 0 };
+    assert_eq!(pings_until(&mut wire, 350), expected);
+    wire.receive("*3\r\n:1\r\n:0\r\n:1\r\n");
+    wire
+}
+
+fn pings_until(wire: &mut Wire, end: u64) -> usize {
+    let mut sent = wire.sent();
+    while wire.now < at(end) {
+        wire.to(wire.now + millis(50));
+        sent += &wire.sent();
+    }
+    sent.matches("PING").count()
+}
+
+#[test]
+fn open_nudges_cause_no_further_ones_and_no_stall() {
+    for version in ["8.1.0", "9.1.0"] {
+        let mut wire = after_slow_grant(version);
+        assert_eq!(pings_until(&mut wire, 1_500), 0);
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
+    }
+}
+
+#[test]
+fn a_command_behind_an_open_nudge_gets_its_own_nudges() {
+    let mut wire = after_slow_grant("9.1.0");
+    pings_until(&mut wire, 500);
+    wire.client.close(wire.now, at(5_000));
+    assert_eq!(pings_until(&mut wire, 600), 1);
+}
+
 /// Connects to the node, and answers the whole handshake.
 fn shake_hands(wire: &mut Wire) {
     wire.connect();

@@ -17,8 +17,10 @@ use quorlock_resp::Value;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Options, Server, calls};
 use quorlock_tests::turn;
+use smol::future::poll_once;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const LEASE: Duration = Duration::from_secs(10);
@@ -28,6 +30,7 @@ const TIMES: usize = 50;
 on_each_make!(
     a_held_key_leaves_the_other_keys_free,
     a_node_that_has_lost_one_key_gets_it_again,
+    a_pause_in_a_long_pipeline_costs_no_connection,
     a_token_has_to_be_above_every_counter,
     clients_with_crossed_keys_take_turns,
     releases_of_both_keys_wake_their_waiter,
@@ -45,6 +48,28 @@ fn assert_empty(servers: &Fleet) {
     for server in servers.iter() {
         assert!(keys(server).is_empty(), "{:?}", keys(server));
     }
+}
+
+/// The first read of the server ends inside the second acquire, and the first acquire blocks. Valkey 9.1 then waits for more bytes.
+fn a_pause_in_a_long_pipeline_costs_no_connection(plain: &Options) {
+    let server = Server::start(plain);
+    let proxy = Proxy::start(server.address());
+    let builder = deployed(quorlock_smol::builder()).nodes([proxy.address().to_string()]);
+    let client = builder.unwrap().build().unwrap();
+    smol::block_on(client.ready(PATIENCE)).unwrap();
+    proxy.switch_both(Link::Stall);
+    let mut locks = ["a", "b"].map(|name| {
+        let keys = (0..64).map(|number| format!("{name}{number:0>150}"));
+        Box::pin(client.lock_all(keys).acquire_within(PATIENCE))
+    });
+    for lock in &mut locks {
+        assert!(smol::block_on(poll_once(lock)).is_none());
+    }
+    thread::sleep(Duration::from_millis(50));
+    Connection::to(&server).order(&["CLIENT", "PAUSE", "100", "WRITE"]);
+    proxy.heal();
+    let _guards = locks.map(|lock| smol::block_on(lock).unwrap());
+    assert_eq!(proxy.accepted(), 1);
 }
 
 fn clients_with_crossed_keys_take_turns(plain: &Options) {
