@@ -19,8 +19,9 @@ use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
 
-/// How long a silent connection may go on after the server has answered on another one. After a pause, a server answers on all
-/// connections at nearly the same time.
+/// How long a silent connection may go on after the server has answered on another one. A server that was frozen answers on all
+/// connections at nearly the same time. A server that only pauses its writes answers the probe at once, so the client replaces a
+/// healthy connection.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
 /// How often a silent server gets a `PING`, if it [needs](crate::commands::ServerInfo::needs_nudges) that.
@@ -32,7 +33,7 @@ const NUDGE_AFTER: Duration = Duration::from_millis(100);
 const HANDSHAKE_PROBES: u8 = 2;
 
 /// Why the client ends a connection after a probe.
-const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on another connection";
+const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on another connection: this connection is dead, or the server has paused its writes";
 
 /// How long a client and a server may disagree about a password that is being changed.
 const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
