@@ -24,7 +24,7 @@ use crate::wire::reply::Answer;
 /// healthy connection.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
-/// How often a silent server gets a `PING`, if it [needs](crate::commands::ServerInfo::needs_nudges) that.
+/// The time between two `PING`s to a silent server that [needs them](crate::commands::ServerInfo::needs_nudges).
 const NUDGE_AFTER: Duration = Duration::from_millis(100);
 
 /// How many silent handshakes in a row a probe may end. During a failover, a proxy may send more than one connection to the dead
