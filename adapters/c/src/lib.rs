@@ -201,12 +201,8 @@ unsafe extern "C" fn quorlock_problem(
     let node = NodeId::new(node as usize);
     let problem = node.and_then(|node| client.problem(time(now), node));
     let words = problem.map(|it| it.to_string()).unwrap_or_default();
-    let cut = size.checked_sub(1).and_then(|room| {
-        (0..=room.min(words.len()))
-            .rev()
-            .find_map(|end| words.get(..end))
-    });
-    if let Some(cut) = cut {
+    if let Some(room) = size.checked_sub(1) {
+        let (cut, _) = words.split_at(words.floor_char_boundary(room));
         let bytes = [cut.as_bytes(), b"\0"].concat();
         // SAFETY: the caller has room for `size` bytes, and these are no more
         unsafe { text.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
