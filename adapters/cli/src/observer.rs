@@ -243,20 +243,14 @@ impl Observer {
             return Ok(());
         }
         let ask = |url: &NodeUrl| within(limit, self.open(url.clone()).and_then(node_ids));
+        let answers = join_all(self.urls.iter().map(ask)).await;
         let mut maps = Vec::new();
-        for (url, answer) in self
-            .urls
-            .iter()
-            .zip(join_all(self.urls.iter().map(ask)).await)
-        {
+        for (name, answer) in self.urls.iter().map(NodeUrl::name).zip(answers) {
             match answer {
                 // the node has no slots yet, or the user may not read them
                 Ok(ids) if ids.is_empty() => {}
-                Ok(ids) => maps.push((url.name(), ids)),
-                Err(error) => complain(format_args!(
-                    "can't check the cluster of {}: {error}",
-                    url.name()
-                )),
+                Ok(ids) => maps.push((name, ids)),
+                Err(error) => complain(format_args!("can't check the cluster of {name}: {error}")),
             }
         }
         for (name, ids) in &maps {
