@@ -97,13 +97,9 @@ fn node(entry: Value<'_>) -> Option<Announced<'_>> {
         .next()
         .and_then(|id| id.as_bytes())
         .unwrap_or_default();
-    let mut details = parts
+    let ip = parts
         .next()
-        .and_then(|it| it.as_pairs())
-        .into_iter()
-        .flatten();
-    let ip =
-        details.find_map(|(name, value)| value.as_str().filter(|_| name.as_str() == Some("ip")));
+        .and_then(|it| it.as_pairs()?.get("ip")?.as_str());
     Some(Announced { host, port, id, ip })
 }
 
