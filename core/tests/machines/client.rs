@@ -616,9 +616,7 @@ fn late_bytes_of_an_old_connection_answer_nothing() {
     wire.connect();
     assert_ne!(wire.conn, old);
     wire.sent();
-    wire.receive(HELLO);
-    wire.sent();
-    wire.receive(&info(&RUN.replace('a', "b")));
+    wire.answer_handshake(&info(&RUN.replace('a', "b")));
     wire.acquire();
     assert!(wire.sent().contains("key"));
     wire.events();
@@ -686,9 +684,7 @@ fn half_a_reply_ends_with_its_connection() {
     wire.to(wire.now + millis(100));
     wire.connect();
     wire.sent();
-    wire.receive(HELLO);
-    wire.sent();
-    wire.receive(&info(&RUN.replace('a', "b")));
+    wire.answer_handshake(&info(&RUN.replace('a', "b")));
     assert_eq!(wire.client.problem(wire.now, node(0)), None);
 }
 

@@ -314,9 +314,7 @@ fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
     config.restart_check = RestartCheck::Uptime;
     config.max_ttl = Ttl::from_millis(1_000);
     let mut wire = greeting(config);
-    wire.receive(HELLO);
-    wire.sent();
-    wire.receive(&info(&format!("{RUN}\r\nuptime_in_seconds:9999")));
+    wire.answer_handshake(&info(&format!("{RUN}\r\nuptime_in_seconds:9999")));
     for (now, seconds, has_jumped) in [(0, 1_700_000_000, false), (15_000, 1_700_000_017, true)] {
         wire.to(at(now));
         assert!(wire.sent().contains("TIME"));
@@ -640,9 +638,7 @@ fn a_node_where_kill_is_forbidden_is_used_with_caution() {
         let mut wire = Wire::new(config(1));
         wire.connect();
         wire.sent();
-        wire.receive(HELLO);
-        wire.sent();
-        wire.receive(&answers);
+        wire.answer_handshake(&answers);
         assert_eq!(wire.client.problem(wire.now, node(0)), None);
         assert_eq!(wire.client.warning(node(0)), caution);
     }
@@ -657,9 +653,7 @@ fn a_right_that_was_missing_is_noticed_while_the_server_is_up() {
     for (answers, votes) in [(&forbidden, false), (&forbidden, false), (&answers, true)] {
         wire.connect();
         wire.sent();
-        wire.receive(HELLO);
-        wire.sent();
-        wire.receive(answers);
+        wire.answer_handshake(answers);
         if wire.sent().contains("KILL") {
             wire.receive(":0\r\n"); // the connection before this one is closed
         }
@@ -1090,9 +1084,7 @@ fn a_command_behind_an_open_nudge_gets_its_own_nudges() {
 fn shake_hands(wire: &mut Wire) {
     wire.connect();
     wire.sent();
-    wire.receive(HELLO);
-    wire.sent();
-    wire.receive(&info(RUN));
+    wire.answer_handshake(&info(RUN));
 }
 
 /// A release fills the node, and then the node answers the open acquire: its token is too low.
