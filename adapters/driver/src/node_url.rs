@@ -496,13 +496,7 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
     for parameter in parameters(url.query) {
         let (name, value) = parameter?;
         match name {
-            "sentinel" => {
-                // a sentinel that is named twice must not have two votes
-                let address = sentinel(&value)?;
-                if !sentinels.contains(&address) {
-                    sentinels.push(address);
-                }
-            }
+            "sentinel" => sentinels.push(sentinel(&value)?),
             "sentinel_user" => username = Some(value),
             "sentinel_password" => password = Some(value),
             _ if password.is_some() && !PARAMETERS.contains(&name) => {
@@ -987,13 +981,6 @@ mod tests {
         let credentials = config.credentials.unwrap();
         assert_eq!(credentials.username.as_deref(), Some("bob"));
         assert_eq!(credentials.password, "s@");
-    }
-
-    /// It would have two votes.
-    #[test]
-    fn a_sentinel_that_is_named_twice_counts_once() {
-        let twice = parse("redis+sentinel://a/orders?sentinel=A:26379&sentinel=b&sentinel=b");
-        assert_eq!(twice, parse("redis+sentinel://a/orders?sentinel=b"));
     }
 
     #[test]

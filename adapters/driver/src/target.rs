@@ -155,7 +155,7 @@ pub struct Sentinels {
     /// The name that the sentinels use for the primary.
     pub name: String,
     /// The addresses of the sentinels. If they name different primaries with the same epoch, the client takes the one that most
-    /// of them name. In a tie, the earlier sentinel in this list decides.
+    /// of them name. In a tie, the earlier sentinel in this list decides. An address that is here twice counts once.
     pub sentinels: Vec<Address>,
     /// The credentials for the sentinels, if they need any.
     pub credentials: Option<Credentials>,
@@ -281,8 +281,18 @@ impl Sentinels {
             };
             stream::unfold(listener, next).boxed()
         };
-        let mut answers: Answers = self.sentinels.iter().enumerate().map(listen).collect();
-        let said = self.first_answers(&**runtime, newest, &mut answers).await;
+        // a sentinel that is named twice must not have two votes
+        let all = self.sentinels.iter();
+        let is_first = |(place, it): &(usize, &Address)| {
+            !all.clone().take(*place).any(|earlier| earlier == *it)
+        };
+        let mut answers: Answers = all
+            .clone()
+            .enumerate()
+            .filter(is_first)
+            .map(listen)
+            .collect();
+        let said = Self::first_answers(&**runtime, newest, &mut answers).await;
         let named = primaries(&said);
         let Some((named_by, primary)) =
             best(&named).and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
@@ -304,12 +314,11 @@ impl Sentinels {
 
     /// Collects answers until all sentinels have answered or failed, or the client need not wait for the others.
     async fn first_answers(
-        &self,
         runtime: &dyn Runtime,
         newest: &NewestPrimary,
         answers: &mut Answers,
     ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
-        let count = self.sentinels.len();
+        let count = answers.len();
         let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
         let mut deadline: Option<Instant> = None;
         poll_fn(|cx| {

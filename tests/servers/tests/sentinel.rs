@@ -241,6 +241,20 @@ fn locks_on(client: &Client, server: &Server) -> bool {
     is_there
 }
 
+/// With two votes, the stale sentinel would tie with the others, and win because it comes first.
+#[test]
+fn a_sentinel_that_is_named_twice_has_one_vote() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let [old, new] = [(); 2].map(|()| Server::start(&plain));
+    let sentinels = [&old, &new, &new].map(|primary| sentinel_of(primary, 1, &plain));
+    let [stale, second, third] = sentinels.each_ref().map(Server::address);
+    let query = format!("sentinel={stale}&sentinel={second}&sentinel={third}");
+    let client = client_of(&format!("redis+sentinel://{stale}/orders?{query}"));
+    smol::block_on(client.ready(PATIENCE)).unwrap();
+    assert!(locks_on(&client, &new));
+}
+
 /// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
 #[test]
 fn a_client_remembers_the_highest_epoch() {
