@@ -26,6 +26,7 @@ mod nodes;
 mod observer;
 mod report;
 mod run;
+mod seeds;
 mod signals;
 mod status;
 mod supervise;

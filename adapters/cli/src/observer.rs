@@ -234,36 +234,6 @@ impl Observer {
         answers.into_iter().flatten().collect()
     }
 
-    /// Checks that the seeds of a cluster know each other. It tells the user of each seed that does not answer within `limit`.
-    ///
-    /// # Errors
-    /// The maps of two seeds have no node in common.
-    pub(crate) async fn check_seeds(&self, limit: Duration) -> Result<(), Failed> {
-        if !self.client.is_cluster() || self.urls.len() < 2 {
-            return Ok(());
-        }
-        let ask = |url: &NodeUrl| within(limit, self.open(url.clone()).and_then(node_ids));
-        let answers = join_all(self.urls.iter().map(ask)).await;
-        let mut maps = Vec::new();
-        for (name, answer) in self.urls.iter().map(NodeUrl::name).zip(answers) {
-            match answer {
-                // the node has no slots yet, or the user may not read them
-                Ok(ids) if ids.is_empty() => {}
-                Ok(ids) => maps.push((name, ids)),
-                Err(error) => complain(format_args!("can't check the cluster of {name}: {error}")),
-            }
-        }
-        for (name, ids) in &maps {
-            if let Some((other, _)) = maps.iter().find(|(_, others)| others.is_disjoint(ids)) {
-                return Err(Failed::usage(format_args!(
-                    "{name} and {other} belong to different clusters, so two clients may hold a lock: with --cluster, all URLs \
-                     must lead to one cluster"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Whether the primary that has answered for this lock says that its cluster is down.
     pub(crate) async fn is_cut_off(&self, lock: &LockStatus) -> bool {
         let has_answered =
@@ -341,18 +311,6 @@ pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Opti
     };
     let is_down = node.call_all(&probes, is_down).await?.contains(&true);
     Ok(is_down.then(|| CLUSTER_DOWN.to_owned()))
-}
-
-/// The ids of the primaries and replicas in a node's map of slots. Each entry is `[first, last, [host, port, id], ..]`.
-async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<String>> {
-    node.call(&[b"CLUSTER", b"SLOTS"], |reply| {
-        let entries = reply.as_items().into_iter().flatten();
-        let nodes = entries.filter_map(|it| it.as_items()).flatten();
-        nodes
-            .filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(text))
-            .collect()
-    })
-    .await
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.

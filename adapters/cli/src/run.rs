@@ -18,6 +18,7 @@ use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{self, NodeGroup, Secrets};
 use crate::report::{self, Report, start_log, unix_millis};
+use crate::seeds;
 use crate::signals::Signals;
 use crate::supervise::{Ended, Supervisor};
 
@@ -35,6 +36,12 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 
 /// How long a slow stderr may delay the end of `quorlock`.
 const LAST_LINES: Duration = Duration::from_secs(2);
+
+/// How long the check of a cluster's seeds may delay the request for the lock.
+const SEEDS: Duration = Duration::from_secs(1);
+
+/// About how long a silent seed delays that request if another seed has answered.
+const SILENT_SEED: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
     // Read the files before we catch signals. A file may be a pipe that blocks, and Ctrl-C must still end `quorlock` then.
@@ -124,6 +131,10 @@ async fn session(
             error,
         )
     })?;
+    for group in &groups {
+        // ignores the warnings, because the client reports the nodes that it needs and can't use
+        seeds::check(&args.nodes, secrets, group, SEEDS, SILENT_SEED).await?;
+    }
     let clients = Clients::start(args, secrets, groups, report)?;
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());

@@ -17,6 +17,7 @@ use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{CLUSTER_DOWN, Holding, Observer};
 use crate::report::{self, Fields, Line, complain};
+use crate::seeds;
 
 /// Why `unlock` does not believe a node.
 const CUT_OFF: &str =
@@ -66,10 +67,17 @@ pub(crate) fn status(
             lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
-        let seeds = prober.check_seeds(args.wait / 8 * 3);
+        let seeds = seeds::check(
+            &args.nodes,
+            &secrets,
+            &group,
+            args.wait / 8 * 3,
+            Duration::MAX,
+        );
         // all run at the same time, because a slow node may delay any of them until the time is over
         let ((before, mut refusals), read, seeds) = join3(probing, reading, seeds).await;
-        seeds.and(read)?;
+        seeds?.iter().for_each(complain);
+        read?;
         // a node may have begun to vote after the probes have started
         if nodes
             .iter()

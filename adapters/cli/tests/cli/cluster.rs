@@ -91,6 +91,21 @@ fn status_fails_if_the_urls_lead_to_different_clusters() {
     assert!(ran.stderr.contains(&down), "{}", ran.stderr);
 }
 
+/// Each host would lock on the cluster that answers first.
+#[test]
+fn run_refuses_urls_that_lead_to_different_clusters() {
+    let servers = [(); 3].map(|()| whole_cluster(Options::new()));
+    let [one, other, frozen] = servers.each_ref().map(Server::url);
+    servers[2].pause();
+    let arguments = ["--cluster", "-n", "job", "echo", "ran"];
+    let run = |urls: &[String]| outcome(quorlock_on("run", urls, &arguments));
+    let ran = run(&[frozen.clone(), one.clone(), other]);
+    assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+    let ran = run(&[frozen, one, format!("localhost:{}", servers[0].port())]);
+    assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+}
+
 /// Locks work for such a user, because the client follows redirects. But it would miss a failover.
 #[test]
 fn a_missing_right_to_read_the_slots_is_named() {

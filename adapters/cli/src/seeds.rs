@@ -1,0 +1,73 @@
+//! Checks that the URLs of `--cluster` lead to one cluster. Otherwise each client would lock on the cluster that answers first.
+
+use core::time::Duration;
+use std::collections::HashSet;
+use std::io;
+
+use futures_util::future::{FutureExt, TryFutureExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorlock_tokio::NodeUrl;
+use tokio::time::{Instant, timeout};
+
+use crate::args::NodeArgs;
+use crate::client::{AdminConnection, within};
+use crate::exit::Failed;
+use crate::nodes::{NodeGroup, Secrets};
+use crate::observer::text;
+
+/// Asks all seeds for their maps of slots. Each seed has `limit` to answer. When the first map has arrived, the other seeds get
+/// only as much time again, plus `grace`. Returns a warning for each seed that has failed by then.
+///
+/// # Errors
+/// The maps of two seeds have no node in common.
+pub(crate) async fn check(
+    args: &NodeArgs,
+    secrets: &Secrets,
+    group: &NodeGroup,
+    limit: Duration,
+    grace: Duration,
+) -> Result<Vec<String>, Failed> {
+    if !args.cluster || group.urls.len() < 2 {
+        return Ok(Vec::new());
+    }
+    let ask = |url: NodeUrl| {
+        let name = url.name().to_owned();
+        let seed = AdminConnection::open(secrets.add_to(url), args.accept_eviction, limit, limit);
+        within(limit, seed.and_then(node_ids)).map(|ids| (name, ids))
+    };
+    let mut answers: FuturesUnordered<_> = group.nodes()?.into_iter().map(ask).collect();
+    let (began, mut patience) = (Instant::now(), Duration::MAX);
+    let (mut maps, mut warnings) = (Vec::<(String, HashSet<String>)>::new(), Vec::new());
+    while let Ok(Some((name, answer))) =
+        timeout(patience.saturating_sub(began.elapsed()), answers.next()).await
+    {
+        match answer {
+            // the node has no slots yet, or the user may not read them
+            Ok(ids) if ids.is_empty() => {}
+            Ok(ids) => {
+                if let Some((other, _)) = maps.iter().find(|(_, others)| others.is_disjoint(&ids)) {
+                    return Err(Failed::usage(format_args!(
+                        "{other} and {name} belong to different clusters, so two clients may hold a lock: with --cluster, all URLs \
+                         must lead to one cluster"
+                    )));
+                }
+                patience = patience.min(grace.saturating_add(2 * began.elapsed()));
+                maps.push((name, ids));
+            }
+            Err(error) => warnings.push(format!("can't check the cluster of {name}: {error}")),
+        }
+    }
+    Ok(warnings)
+}
+
+/// The ids of the primaries and replicas in a node's map of slots. Each entry is `[first, last, [host, port, id], ..]`.
+async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<String>> {
+    node.call(&[b"CLUSTER", b"SLOTS"], |reply| {
+        let entries = reply.as_items().into_iter().flatten();
+        let nodes = entries.filter_map(|it| it.as_items()).flatten();
+        nodes
+            .filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(text))
+            .collect()
+    })
+    .await
+}
