@@ -142,7 +142,7 @@ impl Sentinel {
         // the epoch comes first, so that the address is never older than its epoch
         encode::command(out, &[b"SENTINEL", b"MASTER", name]);
         encode::command(out, &[b"SENTINEL", b"get-master-addr-by-name", name]);
-        // two commands, because the user may have the right to one channel only
+        // two commands, because the user may have permission for one channel only
         for channel in [SWITCHES, PROMOTIONS] {
             encode::command(out, &[b"SUBSCRIBE", channel.as_bytes()]);
         }

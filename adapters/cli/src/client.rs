@@ -32,7 +32,7 @@ const CHUNK: usize = 4 * 1024;
 
 /// Why a client that has reached its cluster may not know the primary of each slot.
 pub(crate) const SLOTS_UNKNOWN: &str = "some hash slots have no primary, or the cluster announces no address for a primary, or this \
-     user lacks the right +cluster|slots";
+     user lacks the permission +cluster|slots";
 
 /// If the end of a quarantine moves by more than this, it is a new quarantine.
 const NEW_QUARANTINE: Duration = Duration::from_secs(1);

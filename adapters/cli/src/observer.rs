@@ -298,8 +298,8 @@ pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
 
 /// The error of a node that is cut off from its cluster. Such a node may have an old map of slots, but it still answers some commands.
 ///
-/// This sends both `CLUSTER INFO` and `GETRANGE`, because each can miss the error: the user may lack the right for the first, and
-/// with `cluster-allow-reads-when-down` the second succeeds. It sends no write, because a write blocks during a failover.
+/// This sends both `CLUSTER INFO` and `GETRANGE`, because each can miss the error: the user may lack permission for the first,
+/// and with `cluster-allow-reads-when-down` the second succeeds. It sends no write, because a write blocks during a failover.
 pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
     let probes: [Vec<&[u8]>; 2] = [
         vec![b"CLUSTER", b"INFO"],

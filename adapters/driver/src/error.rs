@@ -108,7 +108,7 @@ pub enum AcquireError {
         /// The request. It names the nodes that had the mark, and those that could not be used.
         refusal: Refusal,
     },
-    /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing rights, or a key
+    /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing permissions, or a key
     /// of another type.
     #[error("{refusal}: waiting does not help")]
     Rejected {

@@ -374,8 +374,8 @@ struct Rank {
     own_epoch: Option<u64>,
 }
 
-/// The user may lack the right to read the epoch on some sentinels. Such an answer gets the epoch of the other answers with the same
-/// address.
+/// The user may lack permission to read the epoch on some sentinels. Such an answer gets the epoch of the other answers with the
+/// same address.
 fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> Rank {
     let epoch_of = |answer: &NamedPrimary| {
         let same = named.values().filter(|it| it.endpoint == answer.endpoint);

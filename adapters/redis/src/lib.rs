@@ -34,7 +34,7 @@
 //!   the tasks of another client want without a break. Use [`Fairness::QUEUE`] for such locks.
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline,
 //!   or shortens it to 2 s if it is the mark of a job. So the client warns for each node that `CLIENT KILL` is not allowed, even if
-//!   your user has that right.
+//!   your user has that permission.
 //! - The commands go out in pipelines, one at a time, so a command may wait for one more round trip. Call
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.

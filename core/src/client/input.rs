@@ -133,7 +133,7 @@ struct Found {
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
     /// A slot may have another primary, although the node has not said so. Either too few replicas have a grant, and one of them may
-    /// have taken over. Or the user lacks a right on this node, which a node checks before it redirects.
+    /// have taken over. Or the user lacks a permission on this node, which a node checks before it redirects.
     may_have_moved: bool,
     /// When `CLUSTER SLOTS` was sent, and its reply, which is empty if it could not be read.
     slots: Option<(Instant, SlotsReply)>,

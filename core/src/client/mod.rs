@@ -747,7 +747,7 @@ impl CoreClient {
         if link.is_old_and_idle(now, &timing)
             && let Some(problem) = self.locks.problem(node).filter(Problem::is_in_handshake)
         {
-            // connect again, because an administrator may have given the user the missing right
+            // connect again, because an administrator may have given the user the missing permission
             self.cut(node, problem);
             self.link_timers.set(node.index(), now);
             return;

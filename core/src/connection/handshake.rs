@@ -263,7 +263,7 @@ impl Handshake {
     /// Writes all other commands at once.
     fn send_setup(&mut self, config: &NodeConfig, resp3: bool, out: &mut BytesMut) {
         self.info.pushes = resp3;
-        // this comes first, because the user may have rights in this database only
+        // this comes first, because the user may have permissions in this database only
         if config.database != 0 {
             let database = config.database.to_string();
             self.ask(

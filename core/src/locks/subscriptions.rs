@@ -29,7 +29,7 @@ use crate::util::slab::Id;
 use crate::wire::command::{Command, Instruction};
 
 /// How long a node gets no subscriptions after it has refused one. It may run a long script, or an administrator may give the user
-/// the missing right. Each new subscription costs a waiter a round without a pause, so there must be few.
+/// the missing permission. Each new subscription costs a waiter a round without a pause, so there must be few.
 const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(5);
 
 impl KeyQueues {

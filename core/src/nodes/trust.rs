@@ -54,7 +54,7 @@ impl Nodes {
         if let Some(sample) = info.clock {
             self.on_clock(now, config, node, sample);
         }
-        match missing_right(config, &info) {
+        match missing_permission(config, &info) {
             Some(problem) => self.exclude(node, problem, Instant::NEVER),
             None => self.check_restart(now, config, node, &info, commands),
         }
@@ -256,8 +256,8 @@ impl Nodes {
     }
 }
 
-/// The first right that the client needs and the server has refused in the handshake.
-fn missing_right(config: &Config, info: &ServerInfo) -> Option<Problem> {
+/// The first permission that the client needs and the server has refused in the handshake.
+fn missing_permission(config: &Config, info: &ServerInfo) -> Option<Problem> {
     if let Some(error) = &info.cannot_run_scripts {
         Some(Problem::NeedsScripts(error.message().into()))
     } else if let (Some(error), Fencing::On) = (&info.cannot_count, config.fencing) {

@@ -1452,9 +1452,9 @@ fn too_few_replicas_make_the_client_ask_for_the_map() {
     assert!(world.asker().is_some());
 }
 
-/// A node checks the rights first, so it never says that the slot has moved to a node where the user has them.
+/// A node checks the permissions first, so it never says that the slot has moved to a node where the user has them.
 #[test]
-fn a_missing_right_makes_the_client_ask_for_the_map() {
+fn a_missing_permission_makes_the_client_ask_for_the_map() {
     let mut world = World::halves();
     world.acquire("foo", Wait::Try);
     world.sent("b");

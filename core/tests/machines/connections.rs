@@ -628,7 +628,7 @@ fn a_server_that_fails_after_the_handshake_is_tried_less_and_less_often() {
 fn a_node_where_kill_is_forbidden_is_used_with_caution() {
     let answers = info(RUN);
     let forbidden = answers.replace(":0\r\n+sha", "-NOPERM kill\r\n+sha");
-    // a wrong configuration matters more than a missing right
+    // a wrong configuration matters more than a missing permission
     let in_cluster = forbidden.replace("redis_version:7.0.15", "redis_mode:cluster\r\n");
     for (answers, caution) in [
         (answers, None),
@@ -644,9 +644,9 @@ fn a_node_where_kill_is_forbidden_is_used_with_caution() {
     }
 }
 
-/// A server tells the rights of a user only during the handshake, and keeps the connection if they change.
+/// A server tells the permissions of a user only during the handshake, and keeps the connection if they change.
 #[test]
-fn a_right_that_was_missing_is_noticed_while_the_server_is_up() {
+fn a_permission_that_was_missing_is_noticed_while_the_server_is_up() {
     let answers = info(RUN);
     let forbidden = answers.replace("-NOSCRIPT", "-NOPERM no scripts,");
     let mut wire = Wire::new(config(1));

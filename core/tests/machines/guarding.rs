@@ -809,7 +809,7 @@ fn a_clock_far_from_the_others_is_reported_once() {
 }
 
 #[test]
-fn a_missing_right_outlasts_a_clock_jump() {
+fn a_missing_permission_outlasts_a_clock_jump() {
     let mut world = guarded(1, RestartCheck::Uptime);
     let info = |world: &World, ahead| ServerInfo {
         cannot_run_scripts: Some(quorlock_core::ServerError::new(b"NOPERM no")),

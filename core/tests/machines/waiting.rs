@@ -629,7 +629,7 @@ fn without_a_quorum_of_subscriptions_a_waiter_polls() {
 }
 
 #[test]
-fn a_user_without_the_right_to_subscribe_polls() {
+fn a_user_without_permission_to_subscribe_polls() {
     let mut world = world(1);
     world.acquire(Wait::Forever);
     let first = world.command(Operation::Acquire);
@@ -647,7 +647,7 @@ fn a_user_without_the_right_to_subscribe_polls() {
     }
 }
 
-/// The server runs a long script, its cluster is down for a while, or somebody gives the user the missing right.
+/// The server runs a long script, its cluster is down for a while, or somebody gives the user the missing permission.
 #[test]
 fn a_refused_subscription_is_tried_again_after_a_while() {
     for words in ["BUSY Redis is busy", "CLUSTERDOWN", "NOPERM no channel"] {

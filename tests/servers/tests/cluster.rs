@@ -113,7 +113,7 @@ fn a_new_counter_removes_the_old_ones_of_its_slot(plain: &Options) {
     for counter in 0..100 {
         node.call(&["ZADD", set, "1700000000000000", &format!("old {counter}")]);
     }
-    // a user without this right still gets locks, and then the counters stay
+    // a user without this permission still gets locks, and then the counters stay
     for (order, right, members) in [(1, "-zremrangebyscore", 102), (2, "+zremrangebyscore", 4)] {
         node.order(&["ACL", "SETUSER", "default", right]);
         lock(order);

@@ -276,9 +276,9 @@ fn the_map_names_every_source_file() {
     );
 }
 
-/// A client with the rights from the page can wait for a lock, hold, renew and release it. It can't empty the server.
+/// A client with the permissions from the page can wait for a lock, hold, renew and release it. It can't empty the server.
 #[test]
-fn the_rights_on_the_page_are_enough() {
+fn the_permissions_on_the_page_are_enough() {
     let page = page("core/docs/servers.md");
     let mut lines = page.lines();
     let user = lines.find(|line| line.starts_with("user ")).unwrap();

@@ -274,14 +274,14 @@ fn has_lock(server: &Server) -> bool {
     keys(server).iter().any(|key| key == KEY)
 }
 
-// --- Passwords and rights ---
+// --- Passwords and permissions ---
 
-/// A server on which the user `lock` has these rights.
-fn server_with_rights(plain: &Options, rights: &str) -> Server {
+/// A server on which the user `lock` has these permissions.
+fn server_with_permissions(plain: &Options, permissions: &str) -> Server {
     Server::start(
         &plain
             .clone()
-            .with_line(format!("user lock on >secret {rights}")),
+            .with_line(format!("user lock on >secret {permissions}")),
     )
 }
 
@@ -308,7 +308,7 @@ fn a_missing_password(plain: &Options) {
 }
 
 fn a_password_that_is_wrong(plain: &Options) {
-    let server = server_with_rights(plain, "allkeys allcommands");
+    let server = server_with_permissions(plain, "allkeys allcommands");
     let trouble = as_user(plain, &server, "wrong", "WRONGPASS");
     trouble.check(|| Connection::to(&server).order(&["ACL", "SETUSER", "lock", ">wrong"]));
 }
@@ -327,13 +327,13 @@ fn a_password_that_is_not_needed(plain: &Options) {
 }
 
 fn a_key_out_of_bounds(plain: &Options) {
-    let server = server_with_rights(plain, "~other ~quorlock:* allcommands");
+    let server = server_with_permissions(plain, "~other ~quorlock:* allcommands");
     let trouble = as_user(plain, &server, "secret", "NOPERM");
     trouble.check(|| grant_all(&server));
 }
 
 fn a_user_without_the_commands_of_a_script(plain: &Options) {
-    let server = server_with_rights(plain, "allkeys allcommands -set");
+    let server = server_with_permissions(plain, "allkeys allcommands -set");
     let mut connection = Connection::to(&server);
     connection.order(&["AUTH", "lock", "secret"]);
     let script = "return redis.call('SET', KEYS[1], 'v')";
@@ -518,7 +518,7 @@ fn a_server_that_is_full(plain: &Options) {
 
 /// Makes saving fail, so that the server refuses writes until `save` is switched off.
 fn fail_to_save(server: &Server) {
-    // a directory takes the place of the file, because missing rights would not stop a server that runs as root
+    // a directory takes the place of the file, because missing permissions would not stop a server that runs as root
     fs::create_dir(server.data().join("dump.rdb")).unwrap();
     let mut connection = Connection::to(server);
     connection.order(&["CONFIG", "SET", "save", "3600 1"]);

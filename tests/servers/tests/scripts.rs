@@ -62,7 +62,7 @@ fn a_server_without_zadd_does_not_vote(plain: &Options) {
     smol::block_on(client(&server.url(), Fencing::Off).ready(PATIENCE)).unwrap();
 }
 
-/// The user loses two rights during a job.
+/// The user loses two permissions during a job.
 fn a_mark_that_is_refused_does_not_extend_the_lease(plain: &Options) {
     let server = Server::start(plain);
     let mut admin = Connection::to(&server);

@@ -180,8 +180,8 @@ fn sentinels_without_an_epoch_have_a_vote() {
         [(&old, None), (&new, Some(2)), (&old, Some(1))],
     ] {
         let sentinels = named.map(|(primary, epoch)| {
-            let rights = epoch.map_or("-sentinel|master", |_| "");
-            let user = format!("user default on nopass ~* &* +@all {rights}");
+            let permissions = epoch.map_or("-sentinel|master", |_| "");
+            let user = format!("user default on nopass ~* &* +@all {permissions}");
             sentinel_of(primary, epoch.unwrap_or(0), &plain.clone().with_line(user))
         });
         let [first, second, third] = sentinels.each_ref().map(Server::address);
@@ -264,22 +264,23 @@ fn a_client_remembers_the_highest_epoch() {
 }
 
 /// Two sentinels of three name the new primary, and answer too late for a new connection. Their epoch is not higher than that of
-/// the first one. Sentinels with the `rights` `-sentinel|master` do not name their epoch.
+/// the first one. Sentinels with the `permissions` `-sentinel|master` do not name their epoch.
 #[test]
 fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
     let _turn = turn::take();
     let (all, no_epoch) = ("", "-sentinel|master");
-    for rights in [
+    for permissions in [
         [all, all],
         [no_epoch, no_epoch],
         [no_epoch, all],
         [all, no_epoch],
     ] {
         let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
-        let [stale, fresh] = [(&old, rights[0]), (&new, rights[1])].map(|(primary, rights)| {
-            let user = format!("user default on nopass ~* &* +@all {rights}");
-            sentinel_of(primary, 1, &Options::new().with_line(user))
-        });
+        let [stale, fresh] =
+            [(&old, permissions[0]), (&new, permissions[1])].map(|(primary, permissions)| {
+                let user = format!("user default on nopass ~* &* +@all {permissions}");
+                sentinel_of(primary, 1, &Options::new().with_line(user))
+            });
         let far = [(); 2].map(|()| Proxy::start(fresh.address()));
         for proxy in &far {
             proxy.switch_both(Link::Delay(Duration::from_millis(750)));
@@ -289,18 +290,21 @@ fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
         let client = client_of(&url);
         let began = Instant::now();
         while !locks_on(&client, &new) {
-            assert!(began.elapsed() < PATIENCE / 2, "{rights:?}: never there");
+            assert!(
+                began.elapsed() < PATIENCE / 2,
+                "{permissions:?}: never there"
+            );
         }
 
         // one sentinel for each primary answers in time
         far[0].switch_both(Link::Delay(Duration::ZERO));
         Connection::to(&new).call(&["CLIENT", "KILL", "USER", "default"]);
-        assert!(locks_on(&client, &new), "{rights:?}: has returned");
+        assert!(locks_on(&client, &new), "{permissions:?}: has returned");
 
         // the client does not insist on a primary that no sentinel names
         fresh.pause();
         new.kill();
-        assert!(locks_on(&client, &old), "{rights:?}");
+        assert!(locks_on(&client, &old), "{permissions:?}");
     }
 }
 

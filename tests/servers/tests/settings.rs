@@ -177,7 +177,7 @@ fn a_request_for_credentials_that_hangs_is_repeated() {
     }
 }
 
-/// Valkey checks the database of each command, including those with which the handshake tries the rights of the user.
+/// Valkey checks the database of each command, including those with which the handshake tries the permissions of the user.
 #[test]
 fn a_user_may_be_limited_to_its_database() {
     let program = match Make::Valkey9.program() {

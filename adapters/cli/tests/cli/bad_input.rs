@@ -313,7 +313,7 @@ fn a_list_on_a_minority_costs_a_vote_and_no_more() {
 }
 
 #[test]
-fn a_user_without_the_right_to_the_key() {
+fn a_user_without_permission_for_the_key() {
     let _turn = turn::take();
     let line = "user worker on >secret ~other:* ~quorlock:* +@all";
     let fleet = Fleet::start_with(3, &Options::new().with_line(line));

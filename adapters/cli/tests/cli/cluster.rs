@@ -108,7 +108,7 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
 
 /// Locks work for such a user, because the client follows redirects. But it would miss a failover.
 #[test]
-fn a_missing_right_to_read_the_slots_is_named() {
+fn a_missing_permission_to_read_the_slots_is_named() {
     let server = whole_cluster(Options::new());
     Connection::to(&server).order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
     let ran = outcome(quorlock_on(
@@ -232,7 +232,7 @@ fn status_and_list_notice_that_the_cluster_is_down() {
     let _turn = turn::take();
     let node = Server::start(&Options::new().with_line("cluster-enabled yes"));
     Connection::to(&node).add_slots(1..16_384);
-    // a user for monitoring may lack the right to write
+    // a user for monitoring may lack the permission to write
     for right in ["+set", "-set", "-cluster|info"] {
         Connection::to(&node).order(&["ACL", "SETUSER", "default", right]);
         let asked = outcome(quorlock_on("status", &[node.url()], &["--cluster"]));

@@ -37,7 +37,7 @@ fn a_list_that_a_server_refuses_is_explained() {
         assert!(refused.stderr.contains(&words), "{}", refused.stderr);
     }
     // a user also finds the names of keys that it may not read
-    let rights = [
+    let permissions = [
         "ACL",
         "SETUSER",
         "default",
@@ -45,7 +45,7 @@ fn a_list_that_a_server_refuses_is_explained() {
         "resetkeys",
         "~quorlock:*",
     ];
-    Connection::to(&fleet[0]).order(&rights);
+    Connection::to(&fleet[0]).order(&permissions);
     assert_eq!(list(&fleet, &[]).code(), 0);
 }
 
@@ -396,7 +396,7 @@ fn in_a_terminal_one_line_is_kept_up_to_date() {
     assert!(writes.last().unwrap().ends_with("at 127.0.0.1"), "{screen}");
 }
 
-/// The rights are those of `core/docs/command.md`.
+/// The permissions are those of `core/docs/command.md`.
 #[test]
 fn a_user_that_may_only_read_sees_the_locks() {
     let _turn = turn::take();
@@ -404,9 +404,9 @@ fn a_user_that_may_only_read_sees_the_locks() {
     let mut connection = Connection::to(&fleet[0]);
     let owner = format!("{:032x}-{:011}", 1, 7);
     connection.order(&["SET", "key", &owner, "PX", "60000"]);
-    let rights = "ACL SETUSER default -@all ~* +@read +@connection +@scripting -@dangerous \
+    let permissions = "ACL SETUSER default -@all ~* +@read +@connection +@scripting -@dangerous \
         +client|list +info +time -function";
-    connection.order(&rights.split(' ').collect::<Vec<_>>());
+    connection.order(&permissions.split(' ').collect::<Vec<_>>());
     for (command, arguments) in [("list", &[][..]), ("status", &["--fencing", "off", "key"])] {
         let told = outcome(quorlock_on(command, &fleet.urls(), arguments));
         assert_eq!(told.code(), 0, "{command}: {}", told.stderr);

@@ -16,7 +16,7 @@ use crate::support::Running;
 
 /// How the service authenticates its users.
 enum Login {
-    /// The user on the page, with the rights on the page.
+    /// The user on the page, with the permissions on the page.
     User,
     /// Any user with this password.
     Password(&'static str),
@@ -83,7 +83,7 @@ fn the_settings_of_each_service_work() {
     let _turn = turn::take();
     let page = fs::read_to_string(root().join("core/docs/services.md")).unwrap();
     let mut sections = page.split("\n## ");
-    let rights = block(sections.next().unwrap(), "text");
+    let permissions = block(sections.next().unwrap(), "text");
     let certificates = Certificates::new(None);
     let authority = certificates.path("ca.pem");
     let mut running = Vec::new();
@@ -101,7 +101,7 @@ fn the_settings_of_each_service_work() {
         options = match login {
             Login::User => options
                 .with_password("administrator")
-                .with_line(format!("user locks >PASSWORD {rights}")),
+                .with_line(format!("user locks >PASSWORD {permissions}")),
             Login::Password(password) => options.with_password(password),
         };
         for command in refused {

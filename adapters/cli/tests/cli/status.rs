@@ -447,7 +447,7 @@ fn a_frozen_node_does_not_hide_that_distant_nodes_are_full() {
     assert!(told.stdout.contains("OOM"), "{}", told.stdout);
 }
 
-/// The server checks the rights first, so the handshake's trial on the token counters shows nothing about a replica.
+/// The server checks the permissions first, so the handshake's trial on the token counters shows nothing about a replica.
 #[test]
 fn a_replica_does_not_vote_for_a_user_without_the_counters() {
     let _turn = turn::take();

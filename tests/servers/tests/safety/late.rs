@@ -162,7 +162,7 @@ fn carry(mut from: TcpStream, mut to: impl FnMut(&[u8])) {
     }
 }
 
-/// The rights of a user who may not kill connections.
+/// The permissions of a user who may not kill connections.
 const MAY_NOT_KILL: &str = "user lock on >secret ~* &* +@all -client|kill";
 
 /// Whether the server has run a script.
