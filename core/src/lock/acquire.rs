@@ -373,7 +373,7 @@ impl Acquisition {
         to
     }
 
-    fn ask(&mut self, cx: &mut Context, to: NodeSet, full_text: bool) {
+    fn ask(&mut self, cx: &mut Context, to: NodeSet, use_eval: bool) {
         if to.is_empty() {
             return;
         }
@@ -398,7 +398,7 @@ impl Acquisition {
         };
         cx.send(Command {
             asking: round.redirects.asking,
-            full_text,
+            use_eval,
             ..Command::new((self.id, self.attempt), to, keys, instruction)
         });
     }
@@ -530,8 +530,8 @@ impl Acquisition {
             State::Acquiring(round) if is_current => {
                 // the node has answered the open round, so it is not late; an answer to an earlier round would not show that
                 cx.nodes.late.remove(node);
-                if answer.as_ref().is_err_and(CommandError::wants_script)
-                    && round.reloaded.insert(node)
+                if answer.as_ref().is_err_and(CommandError::is_no_script)
+                    && round.sent_eval.insert(node)
                 {
                     self.ask(cx, node.into(), true);
                     return Next::Stay;

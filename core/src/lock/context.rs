@@ -311,7 +311,7 @@ impl Context {
         let keys_end = self.keys_end(self.config.max_ttl);
         let mut release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
         // after `NOSCRIPT`, the caller's next command would overtake the release, and that of a mark would not be repeated
-        release.needs_text = true;
+        release.needs_eval = true;
         let id = self.add_release(release);
         self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
@@ -347,9 +347,9 @@ impl Context {
     }
 
     /// Sends a release to those of `nodes` that have not been sent it yet.
-    pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, full_text: bool) {
+    pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, use_eval: bool) {
         if let Some(release) = self.releases.get_mut(id) {
-            release.send(id, self.now, nodes, full_text, &mut self.commands);
+            release.send(id, self.now, nodes, use_eval, &mut self.commands);
         }
     }
 

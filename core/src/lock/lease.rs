@@ -78,7 +78,7 @@ struct Upkeep {
     /// Another renewal was requested while one was open.
     renew_again: bool,
     /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
-    reloaded: NodeSet,
+    sent_eval: NodeSet,
     /// How many renewals have failed in a row.
     failures: u32,
     /// Nodes that got the key back since the last renewal.
@@ -97,7 +97,7 @@ impl Upkeep {
         renewal: None,
         renewing: NodeSet::EMPTY,
         renew_again: false,
-        reloaded: NodeSet::EMPTY,
+        sent_eval: NodeSet::EMPTY,
         failures: 0,
         repaired: NodeSet::EMPTY,
         returned: NodeSet::EMPTY,
@@ -149,7 +149,7 @@ struct Renewal {
     /// Nodes without a connection, or whose answer was an error or got lost.
     failed: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    reloaded: NodeSet,
+    sent_eval: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
     asked_later: NodeSet,
 }
@@ -167,7 +167,7 @@ impl Renewal {
             missing: NodeSet::EMPTY,
             held_by_other: NodeSet::EMPTY,
             failed: group.voters.difference(connected),
-            reloaded: NodeSet::EMPTY,
+            sent_eval: NodeSet::EMPTY,
             asked_later: NodeSet::EMPTY,
         }
     }
@@ -182,7 +182,7 @@ impl Renewal {
         let again = unasked.intersection(connected);
         self.failed = unasked.difference(again);
         // each try may send the text of the script again, and follow redirects again
-        self.reloaded = self.reloaded.difference(again);
+        self.sent_eval = self.sent_eval.difference(again);
         self.redirects = Redirects::NONE;
         self.outcome = Decision::Pending;
         again
@@ -361,7 +361,7 @@ impl Lease {
                     self.renew_early(cx);
                 }
             }
-            Err(error) if error.wants_script() => self.renew_early(cx),
+            Err(error) if error.is_no_script() => self.renew_early(cx),
             // the next renewal repairs the node
             Err(CommandError::Refused(_)) => {}
         }
@@ -511,12 +511,12 @@ impl Lease {
     }
 
     /// Sends the present renewal to these nodes.
-    fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, full_text: bool) {
+    fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, use_eval: bool) {
         self.upkeep.renewing = self.upkeep.renewing.union(to);
         self.note_keys_end(cx);
         cx.renewals.sent(to);
         let (owner, ttl) = (cx.owner(self.owner), self.ttl);
-        self.send(cx, Instruction::Extend { owner, ttl }, to, full_text);
+        self.send(cx, Instruction::Extend { owner, ttl }, to, use_eval);
     }
 
     pub(crate) fn on_renewal_answer(
@@ -554,7 +554,8 @@ impl Lease {
         let Some(renewal) = &mut upkeep.renewal else {
             return;
         };
-        if answer.as_ref().is_err_and(CommandError::wants_script) && renewal.reloaded.insert(node) {
+        if answer.as_ref().is_err_and(CommandError::is_no_script) && renewal.sent_eval.insert(node)
+        {
             self.ask_to_renew(cx, node.into(), true);
             return;
         }
@@ -707,10 +708,10 @@ impl Lease {
         self.note_keys_end(cx);
         // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two open repairs, the first could find
         // another owner and remove the node from `may_hold`. The second could then set our key, and we would never release it.
-        self.ask_to_repair(cx, nodes.difference(self.upkeep.reloaded), false);
+        self.ask_to_repair(cx, nodes.difference(self.upkeep.sent_eval), false);
     }
 
-    fn ask_to_repair(&mut self, cx: &mut Context, nodes: NodeSet, full_text: bool) {
+    fn ask_to_repair(&mut self, cx: &mut Context, nodes: NodeSet, use_eval: bool) {
         if nodes.is_empty() {
             return;
         }
@@ -726,7 +727,7 @@ impl Lease {
             deadline,
             queue: None,
         };
-        self.send(cx, Instruction::Repair(claim), nodes, full_text);
+        self.send(cx, Instruction::Repair(claim), nodes, use_eval);
     }
 
     pub(crate) fn on_repair_answer(
@@ -735,13 +736,13 @@ impl Lease {
         node: NodeId,
         answer: &Result<AcquireReply, CommandError>,
     ) {
-        if answer.as_ref().is_err_and(CommandError::wants_script)
-            && self.upkeep.reloaded.insert(node)
+        if answer.as_ref().is_err_and(CommandError::is_no_script)
+            && self.upkeep.sent_eval.insert(node)
         {
             self.ask_to_repair(cx, node.into(), true);
             return;
         }
-        self.upkeep.reloaded.remove(node);
+        self.upkeep.sent_eval.remove(node);
         match answer {
             Ok(AcquireReply::Granted) => {
                 self.upkeep.repaired.insert(node);
@@ -886,7 +887,7 @@ impl Lease {
         }
     }
 
-    fn send(&self, cx: &mut Context, instruction: Instruction, to: NodeSet, full_text: bool) {
+    fn send(&self, cx: &mut Context, instruction: Instruction, to: NodeSet, use_eval: bool) {
         let keys = self.keys.clone();
         cx.send(Command {
             asking: self
@@ -894,7 +895,7 @@ impl Lease {
                 .renewal
                 .as_ref()
                 .is_some_and(|it| it.redirects.asking),
-            full_text,
+            use_eval,
             ..Command::new((self.id, self.attempt), to, keys, instruction)
         });
     }

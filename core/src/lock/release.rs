@@ -63,9 +63,9 @@ pub(crate) struct PendingRelease {
     /// wait on an old connection to such a node, the client sends the release again when `window` ends.
     may_overtake: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    reloaded: NodeSet,
+    sent_eval: NodeSet,
     /// Each node gets the text of the script, not only its digest.
-    pub(super) needs_text: bool,
+    pub(super) needs_eval: bool,
     /// Redirects between the nodes of a cluster.
     pub(crate) redirects: Redirects,
     pub(crate) released: NodeSet,
@@ -119,8 +119,8 @@ impl PendingRelease {
             retrying: NodeSet::EMPTY,
             in_doubt: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
-            reloaded: NodeSet::EMPTY,
-            needs_text: false,
+            sent_eval: NodeSet::EMPTY,
+            needs_eval: false,
             redirects: Redirects::NONE,
             released: NodeSet::EMPTY,
             missing: NodeSet::EMPTY,
@@ -177,14 +177,14 @@ impl PendingRelease {
         id: Id,
         now: Instant,
         nodes: NodeSet,
-        full_text: bool,
+        use_eval: bool,
         commands: &mut VecDeque<Command>,
     ) {
         let to = self.note_sent(now, nodes);
         let successor = self.successor.take().map(|it| *it);
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
-            full_text: full_text || self.needs_text,
+            use_eval: use_eval || self.needs_eval,
             ..Command::new((sender, 0), to, self.keys.clone(), instruction)
         };
         let mut delete_on = to;
@@ -276,7 +276,7 @@ impl PendingRelease {
         }
         match error {
             CommandError::ConnectionLost => {
-                self.reloaded.remove(node);
+                self.sent_eval.remove(node);
                 self.in_doubt.insert(node);
                 self.unsent.insert(node);
             }
@@ -284,7 +284,7 @@ impl PendingRelease {
                 self.unsent.insert(node);
             }
             CommandError::Refused(error) => match error.kind() {
-                ErrorKind::NoScript if self.reloaded.insert(node) => {
+                ErrorKind::NoScript if self.sent_eval.insert(node) => {
                     self.unsent.insert(node);
                     return true;
                 }
@@ -294,7 +294,7 @@ impl PendingRelease {
                 ErrorKind::NoScript | ErrorKind::Transient
                     if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
                 ErrorKind::NoScript | ErrorKind::Transient => {
-                    self.reloaded.remove(node);
+                    self.sent_eval.remove(node);
                     self.pause(node, now);
                 }
                 // the node will never execute the release, so the key stays until it expires
@@ -462,7 +462,7 @@ impl PendingRelease {
         if let Some(next) = &mut self.next_owner {
             next.retarget(nodes);
         }
-        self.reloaded = NodeSet::EMPTY;
+        self.sent_eval = NodeSet::EMPTY;
     }
 
     /// Sends the release to this node again after a pause.

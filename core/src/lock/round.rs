@@ -48,7 +48,7 @@ pub(crate) struct Round {
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_again: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    pub(crate) reloaded: NodeSet,
+    pub(crate) sent_eval: NodeSet,
     /// The fencing token that the round proposes.
     pub(crate) token: Option<FencingToken>,
     /// When the round is lost if it is still undecided.
@@ -140,7 +140,7 @@ impl Round {
             scriptless: NodeSet::EMPTY,
             not_sent: NodeSet::EMPTY,
             asked_again: NodeSet::EMPTY,
-            reloaded: NodeSet::EMPTY,
+            sent_eval: NodeSet::EMPTY,
             token,
             ends,
             rivalry: Rivalry::of(started),

@@ -169,7 +169,7 @@ impl Inspections {
 fn command(id: Id, to: NodeSet, keys: Keys) -> Command {
     Command {
         // this is rare, so the server may not know the script
-        full_text: true,
+        use_eval: true,
         ..Command::new((id, 0), to, keys, Instruction::Inspect)
     }
 }

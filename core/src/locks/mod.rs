@@ -374,11 +374,11 @@ impl Locks {
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }
             Answer::Arm(answer) => {
-                let (cx, had_text) = (&mut self.cx, id.attempt != 0);
+                let (cx, was_eval) = (&mut self.cx, id.attempt != 0);
                 let commands = &mut cx.commands;
                 if cx
                     .nodes
-                    .on_arm_answer(cx.now, &cx.config, node, had_text, answer, commands)
+                    .on_arm_answer(cx.now, &cx.config, node, was_eval, answer, commands)
                 {
                     self.on_node_change(node, None);
                 }

@@ -147,12 +147,12 @@ impl Nodes {
 
     /// Sends `arm.lua`. An armed node says so. Any other node starts its quarantine, or becomes armed if that is over. A node
     /// with another longest lease changes nothing.
-    fn ask_to_arm(&mut self, node: NodeId, full_text: bool, commands: &mut VecDeque<Command>) {
+    fn ask_to_arm(&mut self, node: NodeId, use_eval: bool, commands: &mut VecDeque<Command>) {
         self.set_trust(node, Trust::Arming);
         let keys = Bytes::from_static(ARMED_KEY).into();
-        let id = (Id::MIN, u32::from(full_text));
+        let id = (Id::MIN, u32::from(use_eval));
         commands.push_back(Command {
-            full_text,
+            use_eval,
             ..Command::new(id, node.into(), keys, Instruction::Arm)
         });
     }
@@ -163,7 +163,7 @@ impl Nodes {
         now: Instant,
         config: &Config,
         node: NodeId,
-        had_text: bool,
+        was_eval: bool,
         answer: Result<ArmReply, CommandError>,
         commands: &mut VecDeque<Command>,
     ) -> bool {
@@ -186,7 +186,7 @@ impl Nodes {
             }
             // the end of the connection is handled elsewhere
             Err(CommandError::ConnectionLost) => return false,
-            Err(error) if error.wants_script() && !had_text => {
+            Err(error) if error.is_no_script() && !was_eval => {
                 self.ask_to_arm(node, true, commands);
                 return false;
             }

@@ -37,7 +37,7 @@ pub struct Command {
     /// Send `ASKING` first, because the hash slot of the key is moving to the node.
     pub asking: bool,
     /// Send the text of the script (`EVAL`) instead of its digest (`EVALSHA`), because the server may not know the script.
-    pub full_text: bool,
+    pub use_eval: bool,
 }
 
 /// The id of a command. Return it unchanged with the answer.
@@ -211,7 +211,7 @@ impl Command {
             keys,
             instruction,
             asking: false,
-            full_text: false,
+            use_eval: false,
         }
     }
 
@@ -224,7 +224,7 @@ impl Command {
     /// Whether this is the release of one key, which can be sent together with others.
     pub(crate) const fn is_coalescible_release(&self) -> bool {
         let is_release = matches!(self.instruction, Instruction::Release { queue: None, .. });
-        is_release && !self.keys.are_several() && !self.asking && !self.full_text
+        is_release && !self.keys.are_several() && !self.asking && !self.use_eval
     }
 
     /// Appends one `ZADD` that raises the counters of several locks. The reply is the number of counters that were raised. This
@@ -277,7 +277,7 @@ impl Command {
                 self.encode_claim(claim, script, node, out);
             }
             Instruction::Arm => {
-                script::ARM.begin_call(self.full_text, 1, 2, out);
+                script::ARM.begin_call(self.use_eval, 1, 2, out);
                 encode::bulk(out, ARMED_KEY);
                 encode::bulk(out, node.incarnation.as_ref().map_or(&[], RunId::as_bytes));
                 encode::bulk_integer(out, i64::from(node.max_ttl.as_millis()));
@@ -400,7 +400,7 @@ impl Command {
 
     /// Appends the start of a call, including the keys of the lock.
     fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut BytesMut) {
-        script.begin_call(self.full_text, keys, arguments, out);
+        script.begin_call(self.use_eval, keys, arguments, out);
         for key in self.keys.iter() {
             encode::bulk(out, key);
         }

@@ -160,7 +160,7 @@ impl CommandError {
     }
 
     /// Whether the server does not know the script, and needs its text.
-    pub(crate) fn wants_script(&self) -> bool {
+    pub(crate) fn is_no_script(&self) -> bool {
         matches!(self, Self::Refused(error) if error.kind() == ErrorKind::NoScript)
     }
 }

@@ -17,16 +17,16 @@ pub struct Script {
 
 impl Script {
     /// Appends the start of a call, up to the number of keys. The caller must then append `keys` keys and `arguments` arguments.
-    /// `full_text` sends the text instead of the digest.
+    /// `use_eval` sends the text instead of the digest.
     pub(crate) fn begin_call(
         &self,
-        full_text: bool,
+        use_eval: bool,
         keys: usize,
         arguments: usize,
         out: &mut BytesMut,
     ) {
         encode::array(out, 3 + keys + arguments);
-        if full_text {
+        if use_eval {
             encode::bulk(out, b"EVAL");
             encode::bulk(out, self.text.as_bytes());
         } else {

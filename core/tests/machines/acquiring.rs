@@ -183,10 +183,10 @@ fn noscript_is_answered_with_the_text_once() {
     let mut world = World::new(1);
     world.acquire(Wait::Try);
     let digest = world.command(Operation::Acquire);
-    assert!(!digest.full_text);
+    assert!(!digest.use_eval);
     world.answer(0, &digest, failed("NOSCRIPT No matching script."));
     let text = world.command(Operation::Acquire);
-    assert!(text.full_text);
+    assert!(text.use_eval);
     assert_eq!((text.owner, text.id), (digest.owner, digest.id));
     world.answer(0, &text, failed("NOSCRIPT No matching script."));
     assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);

@@ -75,7 +75,7 @@ fn an_acquire_that_needs_only_a_lock() {
         ["EVALSHA", script::ACQUIRE.sha, "1", "key", &owner]
     );
     assert_eq!(words[5..], arguments);
-    command.full_text = true;
+    command.use_eval = true;
     let words = encoded(&world, &command);
     assert_eq!(words[..2], ["EVAL", script::ACQUIRE.text]);
 }

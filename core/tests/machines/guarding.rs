@@ -201,7 +201,7 @@ fn a_guard_that_cannot_be_read_is_asked_for_again() {
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, failed("NOSCRIPT No matching script."));
     let text = world.command(Operation::Arm);
-    assert!(text.full_text && !arm.full_text);
+    assert!(text.use_eval && !arm.use_eval);
     world.answer(0, &text, failed("LOADING Redis is loading"));
     assert!(matches!(
         world.set.problem(node(0)),
@@ -247,7 +247,7 @@ fn a_guard_is_asked_by_its_text_where_the_script_is_missing_and_only_once() {
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, failed("NOSCRIPT No matching script."));
     let text = world.command(Operation::Arm);
-    assert!(text.full_text);
+    assert!(text.use_eval);
     world.answer(0, &text, failed("NOSCRIPT No matching script."));
     world.no_command();
     let mut world = guarded(1, RestartCheck::Strict);

@@ -703,7 +703,7 @@ fn a_repair_falls_back_to_the_text() {
     let h = world.command(Operation::Repair);
     world.answer(2, &h, failed("NOSCRIPT No matching script."));
     let h = world.command(Operation::Repair);
-    assert!(h.full_text);
+    assert!(h.use_eval);
     world.answer(2, &h, failed("NOSCRIPT No matching script."));
     world.no_command();
 }
@@ -773,7 +773,7 @@ fn an_extension_falls_back_to_the_text_once() {
     world.answer(0, &short, failed("NOSCRIPT No matching script."));
     world.no_event();
     let long = world.command(Operation::Extend);
-    assert!(long.full_text);
+    assert!(long.use_eval);
     world.answer(0, &long, failed("NOSCRIPT No matching script."));
     assert!(matches!(world.event(), Event::ExtendFailed(_)));
     world.no_command();
@@ -927,7 +927,7 @@ struct Server {
 impl Server {
     fn answer(&mut self, world: &mut World, index: usize, said: Said) {
         if let Some(command) = self.open.pop_front() {
-            self.knows_script |= command.full_text;
+            self.knows_script |= command.use_eval;
             let no_script = failed("NOSCRIPT No matching script.");
             let said = match (said, command.operation()) {
                 _ if !self.knows_script => no_script,

@@ -274,7 +274,7 @@ fn noscript_sends_the_text() {
     let release = world.command(Operation::Release);
     world.answer(0, &release, failed("NOSCRIPT No matching script."));
     let text = world.command(Operation::Release);
-    assert!(text.full_text);
+    assert!(text.use_eval);
     world.answer(0, &text, Said::Done);
     assert_eq!(released(world.event()).verdict, Verdict::Verified);
 }
@@ -423,14 +423,14 @@ fn a_release_falls_back_to_the_text_on_each_connection() {
     let r = world.command(Operation::Release);
     world.answer(0, &r, failed("NOSCRIPT x"));
     let r = world.command(Operation::Release);
-    assert!(r.full_text);
+    assert!(r.use_eval);
     world.down(0);
     world.answer(0, &r, Said::ConnectionLost);
     world.ready(0);
     let mut texts = 0;
     for t in 1..20 {
         while let Some(r) = world.poll_command() {
-            texts += u32::from(r.full_text);
+            texts += u32::from(r.use_eval);
             world.answer(0, &r, failed("NOSCRIPT x"));
         }
         world.now = at(t * 100);
@@ -914,20 +914,20 @@ fn after_a_refused_handover_the_next_waiter_waits_and_the_release_is_done() {
 
 #[test]
 fn after_a_failed_handover_release_and_acquire_are_sent_alone() {
-    for (text, full_text) in [("NOSCRIPT no", true), ("WRONGTYPE counter", false)] {
+    for (text, use_eval) in [("NOSCRIPT no", true), ("WRONGTYPE counter", false)] {
         let (mut world, first, second) = queued(1);
         let command = hand_over(&mut world, first);
         world.answer(0, &command, failed(text));
-        if !full_text {
+        if !use_eval {
             assert!(matches!(world.event(), Event::AcquireFailed(failed) if failed.lock == second));
         }
         let release = world.command(Operation::Release);
         assert_eq!(Some(release.owner), command.from);
         world.answer(0, &release, Said::Done);
         assert_eq!(released(world.event()).verdict, Verdict::Verified);
-        if full_text {
+        if use_eval {
             let acquire = world.command(Operation::Acquire);
-            assert!(acquire.full_text);
+            assert!(acquire.use_eval);
             world.answer(0, &acquire, Said::Done);
             assert_eq!(acquired(world.event()).lock, second);
         }

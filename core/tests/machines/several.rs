@@ -101,7 +101,7 @@ fn a_node_that_forgot_the_script_gets_its_text() {
         crate::support::failed("NOSCRIPT No matching script."),
     );
     let again = world.command(Operation::Acquire);
-    assert!(again.full_text && again.owner == acquire.owner);
+    assert!(again.use_eval && again.owner == acquire.owner);
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn execute(node: &mut Node, millis: u64, command: &Command, options: &NodeOption
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
     // uses the text of a script, so that the node need not have it
     let command = Command {
-        full_text: true,
+        use_eval: true,
         ..command.clone()
     };
     command.encode(options, &mut input);
