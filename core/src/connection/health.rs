@@ -1,4 +1,5 @@
-//! Keeps a connection to one node: connects, notices silence, tries again.
+//! Keeps a connection to one node: connects, notices silence, tries again. If a connection is silent, the client sends a *probe*:
+//! a `PING` on a second connection. An answer there suggests that only the first connection is dead.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -131,7 +132,7 @@ pub(crate) enum LinkDuty<'a> {
     Disconnect(&'a str),
     /// Check again at this time.
     LookAt(Instant),
-    /// Ask the server for its time, because the connection is idle.
+    /// Send `TIME` (not `PING`), because the connection is idle.
     Ping,
     /// Find out whether the server answers on another connection, and check again at this time.
     Probe(Instant),
@@ -185,9 +186,10 @@ impl Link {
         }
     }
 
-    /// Call this before a command that may raise a counter. Sends [`PADDING`] before the 16th such command, because padding is
-    /// not worth it for fewer. Sends it again every 256 commands, because the server may have lost it. Sends nothing in a
-    /// cluster: each slot has its own set there, and unpadded sets use less memory.
+    /// Call this before a command that may raise a counter. Before the 16th such command, sends [`PADDING`]: a long member that
+    /// keeps the set of counters out of the slow listpack encoding. That is not worth it for fewer commands. Sends it again every
+    /// 256 commands, because the server may have lost it. Sends nothing in a cluster: each slot has its own set there, and
+    /// unpadded sets use less memory.
     pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
         self.counted = self.counted.wrapping_add(1);
         let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;

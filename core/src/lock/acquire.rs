@@ -82,7 +82,7 @@ pub(crate) struct Acquisition {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum State {
-    /// A round is open.
+    /// A round is open: it has started, and has not ended yet.
     Acquiring(Round),
     /// Waits for the first round, or for the next one.
     BackingOff(RetryPlan),
@@ -349,7 +349,8 @@ impl Acquisition {
 
     /// Sends `handover.lua` to the `asked` nodes that still need the release, and returns them. That script handles only one key
     /// and ignores fair queues. So with several keys, a `successor`, or a single try with fair queues, this sends only the
-    /// release and returns no nodes; the acquire follows. A fair waiter that keeps its own grants does use the script.
+    /// release and returns no nodes; the acquire follows. A waiter in a fair queue does use the script when it [keeps its
+    /// grants](super::split_vote): it then hands the key to its own next round.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -797,7 +798,7 @@ impl Acquisition {
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
         let earlier = self.history().last_round.or(was_short.then_some(open));
-        // if this round has won, report this one: it has failed only because it waits for the owner of a deleted key
+        // if this round has won, report this one: it has failed only because it waits for the former holder
         let judged = earlier
             .filter(|_| age < cx.config.timing.stall_after && open.decision() != Decision::Won)
             .unwrap_or(round);

@@ -79,7 +79,8 @@ pub(crate) struct Validity {
 impl Context {
     pub(crate) fn new(config: Arc<Config>, now: Instant) -> Result<Self, ConfigError> {
         let needed = config.votes_needed()?;
-        // the client reads the clock of a server at least at each ping, and a deadline is at most `round_timeout` ahead
+        // the client sends `TIME` when a connection has been idle for `ping_after`, and a deadline is at most `round_timeout`
+        // ahead
         let (ping_after, round) = (config.timing.ping_after, config.timing.round_timeout);
         Ok(Self {
             now,
@@ -237,7 +238,8 @@ impl Context {
         }
     }
 
-    /// The nodes that vote on these keys. If the slots of a cluster are not known yet, one of the `usable` nodes.
+    /// The group of these keys, including voters that can't vote now. If the slots of a cluster are not known yet, one of the
+    /// `usable` nodes.
     pub(crate) fn group(&self, keys: &Keys, usable: NodeSet) -> Group {
         match &self.topology {
             Topology::Cluster(map) => map.group(keys.first(), usable, self.nodes.members),
@@ -245,7 +247,7 @@ impl Context {
         }
     }
 
-    /// Whether too few nodes vote on these keys at present.
+    /// Whether too few voters of these keys are `granting` at present.
     pub(crate) fn lacks_quorum(&self, keys: &Keys) -> bool {
         let group = self.group(keys, self.nodes.granting);
         !group.suffices_with(self.nodes.granting)
@@ -310,7 +312,8 @@ impl Context {
         };
         let keys_end = self.keys_end(self.config.max_ttl);
         let mut release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
-        // after `NOSCRIPT`, the caller's next command would overtake the release, and that of a mark would not be repeated
+        // Send `EVAL`, not `EVALSHA`. After `NOSCRIPT`, the caller's next command would run before the release. And the client
+        // never repeats a release that deletes a mark.
         release.needs_eval = true;
         let id = self.add_release(release);
         self.send_release(id, self.nodes.connected, false);
@@ -410,7 +413,7 @@ impl Context {
         self.settle_release(id);
     }
 
-    /// Reports a release when its verdict is certain, and drops it when it is complete.
+    /// Reports a release when its [`Verdict`](crate::event::Verdict) is certain, and drops it when it is complete.
     pub(crate) fn settle_release(&mut self, id: Id) {
         let has_many_releases = self.has_many_releases();
         let Some(release) = self.releases.get_mut(id) else {

@@ -84,8 +84,9 @@ impl History {
     }
 
     /// Whether the round was lost only because this client did not send commands to overloaded nodes, and an immediate retry may
-    /// win. A node can become overloaded after the round starts, for example between the `SET` and the script. Returns false if a
-    /// node has reported another owner.
+    /// win. *Overloaded* is more than busy: at least half of `Limits::in_flight` is unanswered, so the client sends the node no
+    /// acquire. A node can become overloaded after the round starts, for example between the `SET` and the script. Returns false
+    /// if a node has reported another owner.
     fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
         let is_overloaded = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let overloaded = self.refusers(round, is_overloaded).union(cx.busy);

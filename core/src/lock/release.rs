@@ -394,7 +394,8 @@ impl PendingRelease {
     }
 
     /// If no caller waits and fewer than a quorum of nodes still need the release, stops repeating it on nodes that have not
-    /// granted the lock. `Closed` will report these nodes as unconfirmed, and also the nodes that were left out of a mark.
+    /// granted the lock. `Closed` will report these nodes as `unconfirmed`, because they may still have our key. It also reports
+    /// the nodes that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {

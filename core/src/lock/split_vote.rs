@@ -1,9 +1,10 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
-//! wins the tie-break; late nodes and nodes with an old key are skipped. The winner *keeps its grants*: it leaves its key on the
-//! nodes that have granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits. So one
-//! client goes on, usually without waiting for a slow or silent node; [`late_nodes`] has the exceptions.
+//! wins the tie-break; it skips late nodes, and nodes whose key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps
+//! its grants*: it leaves its key on the nodes that have granted the lock. Then it asks the other nodes again. Every other client
+//! releases its grants and waits. So one client goes on, usually without waiting for a slow or silent node; [`late_nodes`] has
+//! the exceptions.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -214,8 +215,8 @@ fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) 
 }
 
 /// Whether other owners block nodes of a round, and none of their keys is *young*: set or renewed within twice [`SLOW_NODE`]. A
-/// young key may belong to another try that waits for a slow node. If tries waited behind each other, a series of them could
-/// block a free lock without end.
+/// young key need not be a rival's: it may belong to another single try that waits for a slow node. If single tries waited behind
+/// each other, a series of them could block a free lock without end.
 fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
     let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
     let is_old = |node| match history.refusals.of(node).map(|it| &it.problem) {

@@ -27,8 +27,8 @@ const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 /// The longest time after which a subscribed waiter asks again.
 const LOOK_AROUND: Duration = Duration::from_secs(4);
 
-/// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node rejects the client. With short
-/// pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
+/// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node has a permanent problem, such
+/// as a wrong password. With short pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// A waiter that has lost the tie-break of a [split vote](super::split_vote) multiplies its pauses by this. It stops doing that

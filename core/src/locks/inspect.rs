@@ -18,7 +18,7 @@ use crate::wire::reply::{CommandError, StoredLock};
 const LATE: Duration = Duration::from_millis(200);
 
 /// If the answers of the quorum differ, a distant node may decide. The client waits this long for it, counted from the command. A
-/// host that waits for a job gives an inspection one second, so this must be less.
+/// caller that waits for a job gives an inspection one second, so this must be less.
 const DISTANT: Duration = Duration::from_millis(800);
 
 /// The result of a node that has not answered in time.
@@ -51,7 +51,7 @@ impl Inspections {
         self.open.next_timeout()
     }
 
-    /// Asks every node that votes on these keys, including nodes in quarantine.
+    /// Asks every connected voter of these keys, including nodes in quarantine.
     pub(super) fn start(
         &mut self,
         cx: &mut Context,

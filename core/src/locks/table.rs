@@ -36,7 +36,7 @@ const _: () = assert!(size_of::<TableEntry>() <= 168);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// With its name in [`Table::acquisitions`].
+    /// With its id in [`Table::acquisitions`].
     Acquiring(Id),
     Granted(Lease),
 }
@@ -61,7 +61,7 @@ impl Position {
     }
 }
 
-/// A lock in one of its phases.
+/// A lock that is being acquired, is held, or is lost.
 pub(super) enum Lock<'a> {
     Acquiring(&'a mut Acquisition),
     Held(&'a mut Lease),

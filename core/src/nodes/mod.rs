@@ -100,7 +100,7 @@ struct NodeEntry {
     info: Option<ServerInfo>,
     /// The error of the server, if it answered the last renewal or release with one.
     last_error: Option<ServerError>,
-    /// The error of [`Warning::Refuses`], and when the node last refused a lock.
+    /// The error of [`Warning::Refuses`], and when the node answered an acquire with it.
     refusal: Option<(ServerError, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,

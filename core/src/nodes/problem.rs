@@ -1,4 +1,4 @@
-//! Why a node does not vote.
+//! Why a node has not granted a lock, or is not used.
 
 use alloc::boxed::Box;
 use core::fmt;
@@ -166,7 +166,7 @@ impl fmt::Display for Problem {
                 f.write_str("the key was deleted, but its owner may not know that yet")
             }
             Self::Marked => f.write_str("it has marked the job as done"),
-            Self::NothingToAdopt => f.write_str("it does not have the lock of the ticket"),
+            Self::NothingToAdopt => f.write_str("it does not have the lock to adopt"),
             Self::NoAddress => f.write_str(
                 "it names no address for the primary of the key; if that lasts, check cluster-preferred-endpoint-type, \
                  cluster-announce-hostname and tls-port on the servers",

@@ -26,7 +26,7 @@ pub enum RestartCheck {
     Uptime,
 }
 
-/// Why a connected node does not vote for new locks.
+/// Why a node is in quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum QuarantineCause {
