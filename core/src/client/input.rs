@@ -76,6 +76,8 @@ impl CoreClient {
                 self.offer_to_locks(node);
             }
             self.want_slots(now);
+        } else if link.phase == LinkPhase::Handshake && link.session.needs_nudges() {
+            self.watch(node);
         }
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);

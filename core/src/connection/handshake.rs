@@ -166,6 +166,10 @@ impl Handshake {
             }
             (HandshakeStep::Hello, None) => {
                 self.identity.client_id = field(reply, b"id").and_then(integer);
+                if field(reply, b"server").map(text) == Some(b"valkey") {
+                    self.info
+                        .note_valkey_version(field(reply, b"version").map(text));
+                }
                 // a replica of a cluster is a good seed, and redirects all locks
                 self.is_replica = field(reply, b"role").map(text) == Some(b"replica")
                     && field(reply, b"mode").map(text) != Some(b"cluster");

@@ -15,7 +15,7 @@ use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::random::Random;
-use crate::wire::command::{CommandId, Operation, PING};
+use crate::wire::command::{CommandId, Operation};
 use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
@@ -265,7 +265,7 @@ impl Link {
 
     /// How soon after a command the timer must check the connection.
     pub(crate) fn first_check(&self, timing: &Timing) -> Duration {
-        if self.session.info().needs_nudges {
+        if self.session.needs_nudges() {
             timing.stall_after.min(NUDGE_AFTER)
         } else {
             timing.stall_after
@@ -274,11 +274,11 @@ impl Link {
 
     /// Sends a `PING` if the server is silent and may have stopped reading. Returns when to call this again.
     pub(crate) fn nudge(&mut self, now: Instant) -> Instant {
-        if !self.session.info().needs_nudges || self.session.in_flight() == 0 {
+        if !self.session.needs_nudges() || self.session.in_flight() == 0 {
             return Instant::NEVER;
         }
-        let Some(since) = self.waiting_since() else {
-            // only nudges are open, so the next command will not set the timer
+        let Some(since) = self.session.waiting_since() else {
+            // Only nudges are open. A new command sets the timer only if nothing is open, so keep the timer running.
             return now + NUDGE_AFTER;
         };
         let due = since.max(self.session.answered()).max(self.nudged) + NUDGE_AFTER;
@@ -286,14 +286,8 @@ impl Link {
             return due;
         }
         self.nudged = now;
-        self.session.send(now, NodeRequest::Unchecked, PING);
+        self.session.nudge(now);
         now + NUDGE_AFTER
-    }
-
-    /// When the oldest open command was sent. Nudges do not count: otherwise a distant server would get them without end, and each
-    /// of them could stall it.
-    fn waiting_since(&self) -> Option<Instant> {
-        self.session.waiting_since_without(&NodeRequest::Unchecked)
     }
 
     /// What the timer has to do at `now`.
@@ -337,7 +331,7 @@ impl Link {
             // a command that is not written yet cannot be overdue
             return LinkDuty::LookAt(now + timing.stall_after);
         }
-        let Some(since) = self.waiting_since() else {
+        let Some(since) = self.session.waiting_since() else {
             let ping_at = self.session.answered() + timing.ping_after;
             return if ping_at <= now {
                 LinkDuty::Ping
@@ -392,7 +386,7 @@ impl Link {
     /// Whether a stalled node has answered enough to be used again.
     pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
         let is_recent = |at| at + self.stall_after(timing) > now;
-        self.phase == LinkPhase::Stalled && self.waiting_since().is_none_or(is_recent)
+        self.phase == LinkPhase::Stalled && self.session.waiting_since().is_none_or(is_recent)
     }
 
     /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer

@@ -4,6 +4,8 @@
 //! queue in order, so a reply can never belong to the wrong command. Call `close` before the next `open`, because `open` drops
 //! the tags that are left.
 
+use crate::wire::command::PING;
+
 mod handshake;
 pub(crate) mod health;
 pub(crate) mod other_server;
@@ -65,6 +67,8 @@ struct Expected<T> {
 enum CommandKind<T> {
     Command(T),
     Handshake,
+    /// A `PING` whose answer does not matter.
+    Nudge,
     /// Answered by a push.
     Subscribe(T),
     /// Answered by pushes or by one error, and then by the reply to [`MARKER`].
@@ -146,7 +150,7 @@ impl<T> Session<T> {
         let unanswered = core::mem::take(&mut self.queue).into_iter();
         unanswered.filter_map(|expected| match expected.kind {
             CommandKind::Command(tag) | CommandKind::Subscribe(tag) => Some(tag),
-            CommandKind::Handshake | CommandKind::Unsubscribe { .. } => None,
+            CommandKind::Handshake | CommandKind::Nudge | CommandKind::Unsubscribe { .. } => None,
         })
     }
 
@@ -167,6 +171,18 @@ impl<T> Session<T> {
         self.out.extend_from_slice(command);
         self.out.extend_from_slice(MARKER);
         self.expect(now, CommandKind::Unsubscribe { was_refused: false });
+    }
+
+    /// Whether the server [needs nudges](ServerInfo::needs_nudges). Unlike [`info`](Self::info), this works during the handshake.
+    pub(crate) fn needs_nudges(&self) -> bool {
+        let info = self.handshake.as_ref().map_or(&self.info, |it| &it.info);
+        info.needs_nudges
+    }
+
+    /// Sends a `PING`, even during the handshake. The session does not pass its answer on.
+    pub(crate) fn nudge(&mut self, now: Instant) {
+        self.out.extend_from_slice(PING);
+        self.expect(now, CommandKind::Nudge);
     }
 
     /// Notes that the command just appended to `out` needs an answer.
@@ -241,15 +257,16 @@ impl<T> Session<T> {
                     continue;
                 }
                 CommandKind::Unsubscribe { .. } => break Err(SessionError::Unasked),
+                CommandKind::Nudge => continue,
                 CommandKind::Handshake => {}
             }
             let Some(handshake) = &mut self.handshake else {
                 break Err(SessionError::Unasked);
             };
             let (config, out) = (&self.config, &mut self.out);
+            let others = handshake.in_flight().saturating_sub(1);
             let progress = handshake.handle_reply(sent, now, reply.value(), config, out);
-            // during the handshake, the queue has no other commands
-            let asked = handshake.in_flight().saturating_sub(self.queue.len());
+            let asked = handshake.in_flight().saturating_sub(others);
             self.unwritten += asked;
             self.queue.extend((0..asked).map(|_| Expected {
                 sent: now,
@@ -390,16 +407,8 @@ impl<T> Session<T> {
     /// When the oldest open command was sent.
     #[must_use]
     pub fn waiting_since(&self) -> Option<Instant> {
-        self.queue.front().map(|expected| expected.sent)
-    }
-
-    /// Like [`waiting_since`](Self::waiting_since), but leaves out the commands with this tag.
-    pub(crate) fn waiting_since_without(&self, ignored: &T) -> Option<Instant>
-    where
-        T: PartialEq,
-    {
-        let counts =
-            |it: &&Expected<T>| !matches!(&it.kind, CommandKind::Command(tag) if tag == ignored);
+        // Nudges do not count. Otherwise each nudge to a distant server would cause the next one, and could stall the node.
+        let counts = |it: &&Expected<T>| !matches!(it.kind, CommandKind::Nudge);
         self.queue.iter().find(counts).map(|expected| expected.sent)
     }
 

@@ -93,9 +93,14 @@ impl ServerInfo {
         // Valkey calls this field `server_mode`
         let mode = field(info, b"redis_mode").or_else(|| field(info, b"server_mode"));
         self.in_cluster = mode == Some(b"cluster");
-        self.needs_nudges = field(info, b"valkey_version").is_some_and(|it| it.starts_with(b"9."));
+        self.note_valkey_version(field(info, b"valkey_version"));
         self.first_incarnation = field(info, b"quorlock_first_incarnation") == Some(b"1");
         self.set_clock(server_us, asked, heard);
+    }
+
+    /// Notes the version of a Valkey server. `HELLO` names it first, unless the server is set to call itself Redis.
+    pub(crate) fn note_valkey_version(&mut self, version: Option<&[u8]>) {
+        self.needs_nudges |= version.is_some_and(|it| it.starts_with(b"9."));
     }
 
     /// Notes the time of the server in microseconds, if it has told one.

@@ -1080,6 +1080,26 @@ fn a_command_behind_an_open_nudge_gets_its_own_nudges() {
     assert_eq!(pings_until(&mut wire, 600), 1);
 }
 
+/// A pause of the server has begun right after `HELLO`.
+#[test]
+fn a_handshake_gets_nudges_too() {
+    for (server, expected) in [("valkey", 2), ("others", 0)] {
+        let mut wire = Wire::new(config(1));
+        wire.connect();
+        wire.sent();
+        wire.receive(&format!(
+            "%2\r\n+server\r\n$6\r\n{server}\r\n+version\r\n$5\r\n9.1.0\r\n"
+        ));
+        assert_eq!(pings_until(&mut wire, 250), expected);
+        wire.receive(&(info(RUN) + &"+PONG\r\n".repeat(expected)));
+        acquire(&mut wire, "key");
+        assert!(wire.sent().contains("key"));
+        wire.events();
+        wire.receive(GRANTED);
+        assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    }
+}
+
 /// Connects to the node, and answers the whole handshake.
 fn shake_hands(wire: &mut Wire) {
     wire.connect();
