@@ -77,6 +77,11 @@ impl NextOwner {
         self.is_mark() && self.until > now
     }
 
+    /// Whether this node has the mark, and keeps it until after this time.
+    pub(super) fn marks_until(&self, node: NodeId, time: Instant) -> bool {
+        self.given.contains(node) && self.is_valid_mark(time)
+    }
+
     /// The command that gives the key of `from` to the next owner, and the nodes that get this command. The rest of `nodes` only
     /// delete the key.
     pub(super) fn handover(

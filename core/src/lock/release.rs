@@ -226,8 +226,13 @@ impl PendingRelease {
         }
         self.count(node, reply);
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release,
-        // until its deadline. We know when the release was sent, but not when the node has executed it.
-        if self.may_overtake.contains(node) && nodes.may_execute_stale(node, self.window.from) {
+        // until its deadline. We know when the release was sent, but not when the node has executed it. A mark keeps
+        // that acquire out.
+        let is_marked = |next: &NextOwner| next.marks_until(node, self.window.until);
+        if self.may_overtake.contains(node)
+            && nodes.may_execute_stale(node, self.window.from)
+            && !self.next_owner.as_deref().is_some_and(is_marked)
+        {
             self.retry(node, self.window.until);
         }
     }

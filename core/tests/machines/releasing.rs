@@ -801,20 +801,21 @@ fn a_mark_is_complete_when_the_replicas_of_a_node_without_the_key_have_it() {
     world.no_command();
 }
 
-/// The release is repeated after the deadline of the acquire, and then finds the mark.
+/// The mark ends before the deadline of the acquire, so it can't keep that acquire out.
 #[test]
-fn a_mark_that_is_repeated_is_not_taken_for_another_owner() {
+fn a_release_follows_a_short_mark_behind_a_late_acquire() {
     let mut world = World::unconnected(&config(1));
     world.ready_with(0, cannot_kill());
     let lock = world.hold();
     world.now = at(1);
     world.down(0);
     world.ready_with(0, cannot_kill());
-    let mark = world.finish(lock);
+    world.set.finish(world.now, lock, millis(100)).unwrap();
+    let mark = world.command(Operation::HandOver);
     world.answer(0, &mark, both(Said::Done, Said::Done));
     run_to(&mut world, 702);
-    let again = world.command(Operation::HandOver);
-    world.answer(0, &again, both(Said::HeldByOther(None), held(50_000)));
+    let again = world.command(Operation::Release);
+    world.answer(0, &again, Said::Missing);
     run_to(&mut world, 20_000);
     world.no_command();
 }
@@ -1600,6 +1601,21 @@ fn the_release_of_a_held_lock_is_repeated_behind_a_late_acquire() {
 #[test]
 fn the_release_in_a_handover_is_repeated_behind_a_late_acquire() {
     check_release_behind_late_acquire(true);
+}
+
+/// A late acquire can't take a key that has a mark. So the client need not wait for its deadline before it closes.
+#[test]
+fn a_mark_is_not_repeated_behind_a_late_acquire() {
+    let mut world = World::unconnected(&config(1));
+    world.ready_with(0, cannot_kill());
+    let lock = world.hold();
+    world.now = at(1);
+    world.down(0);
+    world.ready_with(0, cannot_kill());
+    let mark = world.finish(lock);
+    world.answer(0, &mark, both(Said::Done, Said::Done));
+    world.set.close(world.now, at(10_000));
+    assert!(world.set.is_closed());
 }
 
 #[test]
