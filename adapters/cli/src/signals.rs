@@ -47,7 +47,7 @@ impl Signals {
     /// # Errors
     /// The process has no file descriptor left.
     pub(crate) fn start() -> io::Result<Self> {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let status = own_status();
         let taken = (1..32).filter(|number| {
             let signal = Signal::from_named_raw(*number);
             signal == Some(Signal::CHILD)
@@ -75,13 +75,19 @@ impl Signals {
     }
 }
 
+/// The text of /proc/self/status; empty without /proc. It has the name of the program, which need not be UTF-8.
+fn own_status() -> String {
+    let status = fs::read("/proc/self/status").unwrap_or_default();
+    String::from_utf8_lossy(&status).into_owned()
+}
+
 /// Lets Ctrl-C and `docker stop` end the first process of a container, until [`Signals::start`]. The kernel drops each signal that
 /// this process does not catch.
 pub(crate) fn let_signals_end_first_process() {
     if std::process::id() != 1 {
         return;
     }
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = own_status();
     let signals = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].map(Signal::as_raw);
     for signal in signals.into_iter().filter(|it| !ignored_in(&status, *it)) {
         // this fails only for a signal that no process can catch

@@ -332,7 +332,9 @@ fn under_nohup_a_hangup_is_nothing() {
         ],
     );
     // without a terminal, `nohup` does not redirect the output
-    let mut command = through(&["nohup"], &plain);
+    // the kernel cuts the name of this link inside its last character
+    let link = r#"ln -s "$0" quorlock-prod-ü; exec nohup ./quorlock-prod-ü "$@""#;
+    let mut command = through(&["sh", "-c", link], &plain);
     command.current_dir(marks.directory());
     let running = Running::start(command);
     marks.wait_for("ready");
