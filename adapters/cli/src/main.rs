@@ -57,9 +57,7 @@ fn main() -> ExitCode {
             Action::Watch(args) => watch::watch(&args),
         },
         Err(help) if help.exit_code() == 0 => {
-            // a pager may have closed its input
-            let _ = help.print();
-            Exit::SUCCESS
+            report::end(report::written(help.print()).map(|()| Exit::SUCCESS))
         }
         Err(error) => {
             // the error quotes an argument, such as a ticket from a queue

@@ -350,7 +350,7 @@ fn it_ends_when_its_reader_does() {
 fn only_a_closed_pipe_is_no_error() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    for subcommand in ["status", "watch"] {
+    for subcommand in ["status", "watch", "--help"] {
         let command = || quorlock_on(subcommand, &fleet.urls(), &["key"]);
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
