@@ -88,7 +88,7 @@ impl Supervisor {
             }
         }
         if self.keeper.has_ended() {
-            return Poll::Ready(keeper_died(false));
+            return Poll::Ready(keeper_died(false, None));
         }
         Poll::Pending
     }
@@ -147,7 +147,7 @@ impl Supervisor {
         let program = args.command.first().cloned().unwrap_or_default();
         let mut until_lost = pin!(guard.lost());
         let mut lost: Option<Part<Lost>> = None;
-        let mut was_started = false;
+        let (mut was_started, mut cause) = (false, None);
         loop {
             tokio::select! {
                 biased;
@@ -170,9 +170,10 @@ impl Supervisor {
                         self.keeper.tell(&ToKeeper::Go).await;
                     }
                     Some(FromKeeper::Unkillable(pid)) => report.say(&report::unkillable(pid)),
+                    Some(FromKeeper::Failed(number)) => cause = Some(io::Error::from_raw_os_error(number)),
                     None => {
                         self.keeper.kill_what_it_left(report).await;
-                        return Err(keeper_died(was_started));
+                        return Err(keeper_died(was_started, cause));
                     }
                 },
                 signals = next_signals(&self.signals_came, &mut self.signals) => {
@@ -204,14 +205,22 @@ impl Supervisor {
     }
 }
 
-/// The error after the death of the keeper. `was_started` is true if `quorlock` has told it to start the command.
-fn keeper_died(was_started: bool) -> Failed {
-    let error = if was_started {
-        "the command was killed, because the process that watches it (lock-keeper) was killed"
+/// The error after the death of the keeper. `was_started` is true if `quorlock` has told it to start the command. `cause` is the
+/// error that the keeper has reported.
+fn keeper_died(was_started: bool, cause: Option<io::Error>) -> Failed {
+    let fate = if was_started { "killed" } else { "not started" };
+    let exit = if cause.is_some() && !was_started {
+        Exit::SYSTEM
     } else {
-        "the command was not started, because the process that watches it (lock-keeper) has died"
+        Exit::by_signal(Signal::KILL.as_raw())
     };
-    Failed::new(Exit::by_signal(Signal::KILL.as_raw()), error)
+    let end = cause.map_or_else(|| "has died".to_owned(), |it| format!("has failed: {it}"));
+    Failed::new(
+        exit,
+        format_args!(
+            "the command was {fate}, because the process that watches it (lock-keeper) {end}"
+        ),
+    )
 }
 
 /// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores the terminal

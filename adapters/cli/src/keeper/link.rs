@@ -54,6 +54,8 @@ pub(crate) enum FromKeeper {
     /// The command has ended, and so have its other processes, unless `--background leave` lets them run. Always the last
     /// message.
     Ended(JobEnded),
+    /// The keeper gives up, because of this system error. Always the last message.
+    Failed(i32),
     /// The command has ended, but some of its processes are still running.
     LeftRunning(LeftRunning),
     /// The command can't be started, because of this system error. Always the last message.

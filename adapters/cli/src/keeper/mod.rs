@@ -199,8 +199,8 @@ impl Keeper {
                 } else if !is_reported {
                     is_reported = true;
                     tracing::error!(
-                        "lock-keeper has died, and quorlock can't read /proc to find the processes of the command: the lock is \
-                         kept until all child processes of quorlock have ended"
+                        "lock-keeper has died, and quorlock can't find the processes of the command, because /proc is gone or no \
+                         file descriptor is left: the lock is kept until all child processes of quorlock have ended"
                     );
                 }
             } else if let Some(pid) = tree::kill_all(left, None)

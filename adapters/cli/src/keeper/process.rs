@@ -68,7 +68,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let (tree, witness) = match start_children(&job, terminal_job) {
         Ok(children) => children,
         Err(error) => {
-            let news = FromKeeper::NotStarted(error_number(&error));
+            let news = FromKeeper::Failed(error_number(&error));
             return orders.get_mut().write_all(&line(&news)?);
         }
     };
@@ -107,7 +107,8 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     // orders may have come together with the first one; they are in the buffer, so the socket does not show them
     keeper.follow_orders();
     keeper.tell(&FromKeeper::Ready);
-    keeper.watch(&alarm)
+    let watched = keeper.watch(&alarm);
+    watched.inspect_err(|error| keeper.tell(&FromKeeper::Failed(error_number(error))))
 }
 
 /// Starts the starter, and then the witness. So the witness knows no signal that the starter has missed.

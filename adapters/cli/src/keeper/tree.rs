@@ -83,7 +83,8 @@ impl ProcessTree {
 
     /// Lets the starter become the command.
     pub(super) fn go(&self, stdin: &OwnedFd) {
-        // if this fails, the starter has died, or it exits when its input ends
+        // If this fails, the starter has died, or the system refuses to pass the descriptor. In the second case, the starter
+        // exits when its input ends.
         let _ = send_stdin(&self.starter, stdin.as_fd());
         let _ = self.starter.shutdown(Shutdown::Write);
     }

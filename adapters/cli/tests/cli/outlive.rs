@@ -211,9 +211,13 @@ fn the_command_dies_if_both_quorlock_and_the_keeper_are_killed() {
 
 /// Leaves a process without free file descriptors, so that it can't search /proc. `poll` fails if the limit is any lower.
 fn take_descriptors(of: Pid) {
+    limit_descriptors(of, 5);
+}
+
+fn limit_descriptors(of: Pid, most: u64) {
     let limit = Rlimit {
-        current: Some(5),
-        maximum: Some(5),
+        current: Some(most),
+        maximum: Some(most),
     };
     prlimit(Some(of), Resource::Nofile, limit).unwrap();
 }
@@ -231,6 +235,23 @@ fn a_keeper_without_file_descriptors_still_kills_the_group_of_the_command() {
     take_descriptors(keeper);
     running.signal(Signal::KILL);
     wait_for_death(step);
+}
+
+#[test]
+fn a_keeper_that_fails_names_its_error() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sleep 90 & echo $! > part; mv part step; wait";
+    let running = run_script(&fleet, &marks, &[], script);
+    let step = marks.pid("step");
+    let keeper = parent(parent(step));
+    // with this limit, its next `poll` fails
+    limit_descriptors(keeper, 1);
+    kill_process(keeper, Signal::USR1).unwrap();
+    let outcome = running.finish();
+    assert_eq!((outcome.code(), lives(step)), (137, false));
+    let cause = "has failed: Invalid argument";
+    assert!(outcome.stderr.contains(cause), "{}", outcome.stderr);
 }
 
 #[test]
