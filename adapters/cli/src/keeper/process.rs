@@ -68,7 +68,12 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let (tree, witness) = match start_children(&job, terminal_job) {
         Ok(children) => children,
         Err(error) => {
-            let news = FromKeeper::Failed(error_number(&error));
+            // the starter has the arguments and the variables of the command
+            let news = if error.kind() == ErrorKind::ArgumentListTooLong {
+                FromKeeper::NotStarted(error_number(&error))
+            } else {
+                FromKeeper::Failed(error_number(&error))
+            };
             return orders.get_mut().write_all(&line(&news)?);
         }
     };
