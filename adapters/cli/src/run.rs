@@ -9,6 +9,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::{TryFutureExt, try_join, try_join_all};
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
 use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys};
 
@@ -37,10 +38,10 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 /// How long a slow stderr may delay the end of `quorlock`.
 const LAST_LINES: Duration = Duration::from_secs(2);
 
-/// How long the check of a cluster's seeds may delay the request for the lock.
+/// How long the check of a cluster's seeds may delay the start of the command.
 const SEEDS: Duration = Duration::from_secs(1);
 
-/// About how long a silent seed delays that request if another seed has answered.
+/// About how long a silent seed delays that start if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
@@ -131,11 +132,12 @@ async fn session(
             error,
         )
     })?;
-    for group in &groups {
-        // ignores the warnings, because the client reports the nodes that it needs and can't use
-        seeds::check(&args.nodes, secrets, group, SEEDS, SILENT_SEED).await?;
-    }
-    let clients = Clients::start(args, secrets, groups, report)?;
+    let clients = Clients::start(args, secrets, groups.clone(), report)?;
+    let checks = groups
+        .iter()
+        .map(|group| seeds::check(&args.nodes, secrets, group, SEEDS, SILENT_SEED));
+    // drops the warnings, because the client reports the nodes that it needs and can't use
+    let checked = try_join_all(checks).map_ok(drop);
     let job = args.done_for().and_then(|span| {
         let request = clients.requests().next()?.ttl(args.ttl());
         let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());
@@ -148,9 +150,17 @@ async fn session(
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
-    let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
-        Ok(Granted::Lock(guard)) => guard,
-        Ok(Granted::DoneElsewhere(again_in)) => {
+    let granted = acquire(args, keys, &clients, job.as_ref()).map_ok(|it| (it, Instant::now()));
+    let granted = tokio::select! {
+        biased;
+        // dropping the future of the request cancels it, or releases its lock
+        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
+        // the request must not wait for the check: a job that asks late may miss the mark of its last run
+        both = try_join(granted, checked) => both.map(|(granted, ())| granted),
+    };
+    let (guard, held_since) = match granted {
+        Ok((Granted::Lock(guard), at)) => (guard, at),
+        Ok((Granted::DoneElsewhere(again_in), _)) => {
             report.say(&report::done_elsewhere(keys, again_in));
             clients.close(patience, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
@@ -160,7 +170,6 @@ async fn session(
             return Err(failed);
         }
     };
-    let held_since = Instant::now();
     let until = unix_millis(guard.remaining());
     for part in guard.parts() {
         let embedded = args.embedded.is_some();
@@ -227,7 +236,7 @@ enum Granted {
     Lock(MultiGuard),
 }
 
-/// Waits for the lock until `--wait` is over, a signal arrives, or the keeper dies.
+/// Waits for the lock until `--wait` is over.
 ///
 /// # Errors
 /// The lock was not acquired. The client may still be releasing votes.
@@ -236,7 +245,6 @@ async fn acquire(
     keys: &Keys,
     clients: &Clients,
     job: Option<&quorlock_tokio::Job>,
-    supervisor: &mut Supervisor,
 ) -> Result<Granted, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
     let one = |guard: quorlock_tokio::Guard| {
@@ -270,8 +278,6 @@ async fn acquire(
     };
     tokio::select! {
         biased;
-        // dropping the future of the request cancels it
-        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
         never = warn_of_own_lock(keys, args.permits), if args.embedded.is_none() => match never {},
     }

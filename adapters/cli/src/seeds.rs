@@ -7,7 +7,7 @@ use std::io;
 use futures_util::future::{FutureExt, TryFutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_tokio::NodeUrl;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::NodeArgs;
 use crate::client::{AdminConnection, within};
@@ -15,8 +15,12 @@ use crate::exit::Failed;
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::text;
 
-/// Asks all seeds for their maps of slots. Each seed has `limit` to answer. When the first map has arrived, the other seeds get
-/// only as much time again, plus `grace`. Returns a warning for each seed that has failed by then.
+/// If two maps differ, the seeds are asked again after this time. In a cluster with one primary, the maps from before and after a
+/// failover may have no node in common.
+const FAILOVER: Duration = Duration::from_millis(250);
+
+/// Asks all seeds for their maps of slots. Each seed has `limit` to answer. If the first answer arrives after a time T, the
+/// others must arrive within 2 T plus `grace`. Returns a warning for each seed that has failed by then.
 ///
 /// # Errors
 /// The maps of two seeds have no node in common.
@@ -30,6 +34,20 @@ pub(crate) async fn check(
     if !args.cluster || group.urls.len() < 2 {
         return Ok(Vec::new());
     }
+    let compare = || compare(args, secrets, group, limit, grace);
+    compare()
+        .or_else(|_| sleep(FAILOVER).then(|()| compare()))
+        .await
+}
+
+/// One attempt of [`check`].
+async fn compare(
+    args: &NodeArgs,
+    secrets: &Secrets,
+    group: &NodeGroup,
+    limit: Duration,
+    grace: Duration,
+) -> Result<Vec<String>, Failed> {
     let ask = |url: NodeUrl| {
         let name = url.name().to_owned();
         let seed = AdminConnection::open(secrets.add_to(url), args.accept_eviction, limit, limit);
@@ -41,6 +59,9 @@ pub(crate) async fn check(
     while let Ok(Some((name, answer))) =
         timeout(patience.saturating_sub(began.elapsed()), answers.next()).await
     {
+        if answer.is_ok() {
+            patience = patience.min(grace.saturating_add(2 * began.elapsed()));
+        }
         match answer {
             // the node has no slots yet, or the user may not read them
             Ok(ids) if ids.is_empty() => {}
@@ -51,7 +72,6 @@ pub(crate) async fn check(
                          must lead to one cluster"
                     )));
                 }
-                patience = patience.min(grace.saturating_add(2 * began.elapsed()));
                 maps.push((name, ids));
             }
             Err(error) => warnings.push(format!("can't check the cluster of {name}: {error}")),

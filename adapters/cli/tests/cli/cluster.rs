@@ -1,5 +1,7 @@
 //! Locks on a Redis Cluster.
 
+use core::time::Duration;
+
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
 use quorlock_tests::{ports, turn};
@@ -104,6 +106,22 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
     let ran = run(&[frozen, one, format!("localhost:{}", servers[0].port())]);
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+}
+
+/// The check of the seeds would take a second.
+#[test]
+fn the_request_does_not_wait_for_the_check_of_the_seeds() {
+    let _turn = turn::take();
+    let servers = [(); 2].map(|()| Server::start_young(&Options::new()));
+    servers.iter().for_each(Server::pause);
+    let urls = servers.each_ref().map(Server::url);
+    let ran = outcome(quorlock_on(
+        "run",
+        &urls,
+        &["--cluster", "--wait=50ms", "job", "true"],
+    ));
+    assert_eq!(ran.code(), 69, "{}", ran.stderr);
+    assert!(ran.took < Duration::from_secs(1), "{:?}", ran.took);
 }
 
 /// Locks work for such a user, because the client follows redirects. But it would miss a failover.
