@@ -116,7 +116,7 @@ fn a_client_that_may_not_subscribe_follows_a_failover_soon() {
     follows_a_slow_failover(&Options::new(), "resetchannels");
 }
 
-/// `channels`: the right of the client on the only sentinel.
+/// `channels`: the permission of the client on the only sentinel.
 fn follows_a_slow_failover(plain: &Options, channels: &str) {
     let _turn = turn::take();
     let [old, new] = [(); 2].map(|()| Server::start(plain));
