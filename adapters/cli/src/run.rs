@@ -32,6 +32,10 @@ const KEY_STAYS: &str = "release not confirmed: these nodes may keep the key unt
 /// The warning about nodes that have not confirmed the mark of a job.
 const MARK_MISSING: &str = "mark not confirmed: these nodes may not know that the job is done";
 
+/// The error if a mark lasts more than twice as long as one that this host would leave.
+const LONG_MARK: &str = "the job is marked as done for much longer than its interval: the clock of a server was set back, or the \
+     last run had another interval. `quorlock unlock` removes the mark";
+
 /// How long a slow stderr may delay the start of the command.
 const FIRST_LINES: Duration = Duration::from_millis(100);
 
@@ -138,14 +142,7 @@ async fn session(
         .map(|group| seeds::check(&args.nodes, secrets, group, SEEDS, SILENT_SEED));
     // drops the warnings, because the client reports the nodes that it needs and can't use
     let checked = try_join_all(checks).map_ok(drop);
-    let job = args.done_for().and_then(|span| {
-        let request = clients.requests().next()?.ttl(args.ttl());
-        let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());
-        Some(match args.every {
-            Some(interval) => job.every(interval),
-            None => job.at_least(span),
-        })
-    });
+    let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
@@ -162,6 +159,10 @@ async fn session(
         Ok((Granted::Lock(guard), at)) => (guard, at),
         Ok((Granted::DoneElsewhere(again_in), _)) => {
             report.say(&report::done_elsewhere(keys, again_in));
+            if args.done_for().is_some_and(|span| again_in > 2 * span) {
+                // logged as an error, so that even `--quiet` shows it
+                tracing::error!(key = %keys, "{LONG_MARK}");
+            }
             clients.close(patience, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
         }
@@ -227,6 +228,17 @@ async fn session(
         )),
         None => Ok(Exit::of_child(status)),
     }
+}
+
+/// The job of `--every` or `--at-least`.
+fn job(args: &RunArgs, clients: &Clients) -> Option<quorlock_tokio::Job> {
+    let span = args.done_for()?;
+    let request = clients.requests().next()?.ttl(args.ttl());
+    let job = quorlock_tokio::Job::new(request).wait_while_running(args.wait_for_job());
+    Some(match args.every {
+        Some(interval) => job.every(interval),
+        None => job.at_least(span),
+    })
 }
 
 /// The result of [`acquire`].
@@ -330,7 +342,8 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
             None,
         ) if *left > 2 * args.nodes.max_ttl.as_duration() => {
             format!(
-                "{error}. That is much longer than --max-ttl, so the key may be the mark of a job that is done: see `quorlock status`"
+                "{error}. It stays blocked much longer than --max-ttl: the key may be the mark of a job, or the clock of a server \
+                 was set back. See `quorlock status`"
             )
         }
         _ => error.to_string(),

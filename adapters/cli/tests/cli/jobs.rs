@@ -103,6 +103,29 @@ fn a_job_that_is_done_ends_with_success() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "run\nrun\n");
 }
 
+/// The hosts would skip the job in silence, for as long as the clock of the server was set back.
+#[test]
+fn a_mark_that_outlasts_the_interval_is_reported() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let run = |every| {
+        outcome(run_on(
+            &fleet.urls(),
+            &["-q", "--every", every, "job", "true"],
+        ))
+    };
+    for (every, is_reported) in [("1h", false), ("1h", false), ("1m", true)] {
+        let ran = run(every);
+        assert_eq!(ran.code(), 0, "{}", ran.stderr);
+        assert_eq!(
+            ran.stderr.contains("quorlock unlock"),
+            is_reported,
+            "{}",
+            ran.stderr
+        );
+    }
+}
+
 #[test]
 fn a_job_waits_for_servers_that_have_just_started() {
     let _turn = turn::take();
