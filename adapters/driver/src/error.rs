@@ -303,8 +303,8 @@ impl Refusal {
             .and_then(|last| quarantines.get(last))
         {
             // each new client starts such a quarantine again
-            Some(Quarantine { cause: QuarantineCause::ClockApart(_), .. }) => {
-                "the nodes answer, but too many are in quarantine: set their clocks right, or wait longer".to_owned()
+            Some(Quarantine { cause: QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack, .. }) => {
+                "the nodes answer, but too many are in quarantine: check their clocks, or wait longer".to_owned()
             }
             Some(Quarantine { left, .. }) => format!(
                 "the nodes answer, but too many are in quarantine: try again in {left:.1?}, or wait \
@@ -373,7 +373,7 @@ mod tests {
             left: Duration::from_secs(10),
         });
         for (problems, words) in [
-            (vec![skewed, Problem::Silent], "set their clocks right"),
+            (vec![skewed, Problem::Silent], "check their clocks"),
             (vec![quarantined(9), quarantined(4)], "try again in 4.0s"),
             (vec![quarantined(9), Problem::Silent], "try again in 9.0s"),
             (

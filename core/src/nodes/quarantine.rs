@@ -34,6 +34,9 @@ pub enum QuarantineCause {
     ClockApart(Duration),
     /// Its clock has jumped forward by this much, so keys have expired early.
     ClockJumped(Duration),
+    /// Its clock was set back to before the start of the server, so its uptime is not known. Each new client starts this
+    /// quarantine again.
+    ClockSetBack,
     /// It is not armed for this incarnation of its server. It was restarted, flushed or promoted, or was never armed.
     NotArmed,
     /// Another server was at its address this long ago. Locks that the other server has granted may still be held. Only
@@ -47,7 +50,9 @@ impl QuarantineCause {
     /// The same cause, this much later.
     const fn after(self, span: Duration) -> Self {
         match self {
-            Self::ClockApart(_) | Self::ClockJumped(_) | Self::NotArmed => self,
+            Self::ClockApart(_) | Self::ClockJumped(_) | Self::ClockSetBack | Self::NotArmed => {
+                self
+            }
             Self::Replaced(ago) => Self::Replaced(ago.saturating_add(span)),
             Self::Restarted(ago) => Self::Restarted(ago.saturating_add(span)),
         }
@@ -96,12 +101,13 @@ impl fmt::Display for QuarantineCause {
         match self {
             Self::ClockApart(by) => write!(
                 f,
-                "its clock differs by {by:.1?} from those of the other nodes"
+                "its clock differs by {by:.1?} from that of another node, and either may be wrong"
             ),
             Self::ClockJumped(by) => write!(
                 f,
                 "its clock jumped forward by {by:.1?}, as seen from this client's clock"
             ),
+            Self::ClockSetBack => f.write_str("its clock was set back to before its start, so its uptime is not known: restart the server"),
             Self::NotArmed => {
                 f.write_str("it is not armed: it is new, or was restarted, flushed or promoted")
             }

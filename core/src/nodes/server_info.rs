@@ -65,6 +65,8 @@ pub struct ServerInfo {
     pub can_raise_scores: bool,
     /// The server's clock at the start of the connection.
     pub clock: Option<ClockSample>,
+    /// Whether the server's clock was set back to before its start. Then the [`uptime`](Self::uptime) is less than a second.
+    pub clock_was_set_back: bool,
     /// Whether the server reports that no earlier incarnation of it can have granted a lock, as an embedded node does. Then it
     /// needs no quarantine.
     pub first_incarnation: bool,
@@ -89,7 +91,9 @@ impl ServerInfo {
     pub(crate) fn read(&mut self, info: &[u8], asked: Instant, heard: Instant) {
         self.run_id = field(info, b"run_id").and_then(RunId::new);
         let server_us: Option<u64> = number(info, b"server_time_usec");
-        self.uptime = uptime(info, server_us.unwrap_or(0));
+        let seconds: Option<i64> = number(info, b"uptime_in_seconds");
+        self.uptime = seconds.map(|it| uptime(it, server_us.unwrap_or(0)));
+        self.clock_was_set_back = seconds.is_some_and(i64::is_negative);
         // Valkey calls this field `server_mode`
         let mode = field(info, b"redis_mode").or_else(|| field(info, b"server_mode"));
         self.in_cluster = mode == Some(b"cluster");
@@ -115,10 +119,9 @@ impl ServerInfo {
 
 /// The uptime of the server. The server rounds its start time down to a whole second. A clock that was set back can make the
 /// uptime negative; then the server counts as just started.
-fn uptime(info: &[u8], server_us: u64) -> Option<Duration> {
-    let seconds: i64 = number(info, b"uptime_in_seconds")?;
+fn uptime(seconds: i64, server_us: u64) -> Duration {
     let seconds = u64::try_from(seconds).unwrap_or(0);
-    Some(Duration::from_secs(seconds) + Duration::from_micros(server_us % 1_000_000))
+    Duration::from_secs(seconds) + Duration::from_micros(server_us % 1_000_000)
 }
 
 /// The policy by which the server evicts keys when its memory is full, from `INFO memory`. `None` if it evicts none.
@@ -168,11 +171,10 @@ mod tests {
         assert_eq!((server.run_id, server.first_incarnation), (None, true));
         assert_eq!((server.uptime, server.clock), (None, None));
         server.read(b"uptime_in_seconds:-3\r\n", asked, heard);
-        assert_eq!(
-            server.uptime,
-            Some(Duration::ZERO),
-            "its clock was set back"
-        );
+        assert_eq!(server.uptime, Some(Duration::ZERO));
+        assert!(server.clock_was_set_back);
+        server.read(b"uptime_in_seconds:0\r\n", asked, heard);
+        assert!(!server.clock_was_set_back);
     }
 
     #[test]

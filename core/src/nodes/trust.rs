@@ -115,7 +115,11 @@ impl Nodes {
                 if left.is_zero() {
                     self.trust_again(now, node);
                 } else {
-                    let cause = QuarantineCause::Restarted(uptime);
+                    let cause = if info.clock_was_set_back {
+                        QuarantineCause::ClockSetBack
+                    } else {
+                        QuarantineCause::Restarted(uptime)
+                    };
                     self.quarantine(node, QuarantineTerm::new(now, cause, left));
                 }
             }

@@ -12,6 +12,19 @@ use crate::support::{
 };
 
 #[test]
+fn a_clock_that_was_set_back_is_not_called_a_restart() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    world.ready_with(
+        0,
+        ServerInfo {
+            clock_was_set_back: true,
+            ..up(0)
+        },
+    );
+    assert_eq!(quarantine(&world, 0).cause, QuarantineCause::ClockSetBack);
+}
+
+#[test]
 fn a_young_server_is_not_asked_until_it_is_old_enough() {
     let mut world = guarded(3, RestartCheck::Uptime);
     for (index, uptime) in [32, 1_000, 0].into_iter().enumerate() {
