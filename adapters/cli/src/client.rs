@@ -30,6 +30,13 @@ use crate::report::{self, Report};
 
 const CHUNK: usize = 4 * 1024;
 
+/// Enough for the `CLIENT LIST` of a server with 100,000 clients, and for a map with a range for each slot.
+const LIMITS: DecodeLimits = DecodeLimits {
+    elements: 1 << 20,
+    frame: 64 << 20,
+    ..DecodeLimits::DEFAULT
+};
+
 /// Why a client that has reached its cluster may not know the primary of each slot.
 pub(crate) const SLOTS_UNKNOWN: &str = "some hash slots have no primary, or the cluster announces no address for a primary, or this \
      user lacks the permission +cluster|slots";
@@ -289,13 +296,13 @@ impl AdminConnection {
         config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,
-            session: Session::new(config, DecodeLimits::DEFAULT),
+            session: Session::new(config, LIMITS),
             opened: Instant::now(),
             patience,
         };
         connection.session.open(connection.now());
         while !connection.session.is_ready() {
-            connection.exchange(|_| {}).await?;
+            connection.next_replies(|_| {}).await?;
         }
         Ok(connection)
     }
@@ -335,13 +342,25 @@ impl AdminConnection {
         }
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            self.exchange(|received| match received {
+            self.next_replies(|received| match received {
                 Received::Reply((), value, _) => replies.push(read(value)),
                 Received::ChannelEnded(_) | Received::Message(..) | Received::Ready => {}
             })
             .await?;
         }
         Ok(replies)
+    }
+
+    /// Reads until at least one more reply is complete. Pushes and parts of a reply give the node no more time.
+    async fn next_replies(&mut self, mut on: impl FnMut(Received<'_, ()>)) -> io::Result<()> {
+        let answered = self.session.answered();
+        within(self.patience, async {
+            while self.session.answered() == answered && self.session.in_flight() > 0 {
+                self.exchange(&mut on).await?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Writes all output, then reads once.
@@ -352,29 +371,27 @@ impl AdminConnection {
             Ok::<_, Infallible>(bytes.len())
         });
         while !output.is_empty() {
-            let written = poll_fn(|cx| self.stream.poll_write(cx, &output));
-            let written = within(self.patience, written).await?;
+            let written = poll_fn(|cx| self.stream.poll_write(cx, &output)).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             output.advance(written);
         }
         let mut chunk = [0; CHUNK];
-        let read = async {
-            let read = poll_fn(|cx| self.stream.poll_read(cx, &mut chunk)).await;
-            let reason = match read {
-                Ok(0) => "the server closed the connection".to_owned(),
-                Ok(length) => return Ok(length),
-                Err(error) => error.to_string(),
-            };
-            let reason = self.session.explain_end(&reason);
-            Err(io::Error::other(String::from(reason)))
+        let reason = match poll_fn(|cx| self.stream.poll_read(cx, &mut chunk)).await {
+            Ok(0) => "the server closed the connection".to_owned(),
+            Err(error) => error.to_string(),
+            Ok(length) => {
+                let bytes = chunk.get(..length).unwrap_or_default();
+                return self
+                    .session
+                    .receive(self.now(), bytes, on)
+                    .map_err(io::Error::other);
+            }
         };
-        let read = within(self.patience, read).await?;
-        let bytes = chunk.get(..read).unwrap_or_default();
-        self.session
-            .receive(self.now(), bytes, on)
-            .map_err(io::Error::other)
+        Err(io::Error::other(String::from(
+            self.session.explain_end(&reason),
+        )))
     }
 
     fn now(&self) -> quorlock_core::Instant {

@@ -200,5 +200,5 @@ fn page(reply: Value<'_>) -> io::Result<(Bytes, Vec<Bytes>)> {
         Some((next, keys?))
     };
     let page = reply.as_items().and_then(read);
-    page.ok_or_else(|| io::Error::other(format!("SCAN answered {reply:?}")))
+    page.ok_or_else(|| io::Error::other("its reply to SCAN is not a cursor and a list of keys"))
 }

@@ -1,13 +1,17 @@
 //! Each bad input leads to a clear error that names the value and the node, and leaves nothing on the servers.
 
+use core::time::Duration;
 use std::ffi::OsStr;
+use std::io::Write;
+use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
+use std::thread;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Options};
 use quorlock_tests::turn;
 
-use super::support::{assert_empty, named, outcome, quorlock, run_on};
+use super::support::{assert_empty, named, outcome, quorlock, quorlock_on, run_on};
 
 /// Runs the command, checks its status and stderr, and returns stderr. A panic would show there.
 fn refuses(urls: &[String], arguments: &[&str], code: i32, words: &[&str]) -> String {
@@ -477,4 +481,22 @@ fn named_variables(stderr: &str) -> Vec<&str> {
         .lines()
         .filter_map(|it| it.split_once("from the variable "));
     tips.map(|(_, variable)| variable).collect()
+}
+
+/// Each byte would give the node more time.
+#[test]
+fn a_reply_that_never_ends_does_not_hang_the_command() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = listener.local_addr().unwrap().to_string();
+    let server = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        // true if the client hangs up within 20 s
+        (0..400).any(|_| {
+            thread::sleep(Duration::from_millis(50));
+            stream.write_all(b"+").is_err()
+        })
+    });
+    let outcome = outcome(quorlock_on("arm", &[url], &["--wait", "1s"]));
+    assert_eq!(outcome.code(), 69, "{}", outcome.stderr);
+    assert!(server.join().unwrap(), "{}", outcome.stdout);
 }
