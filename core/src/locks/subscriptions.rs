@@ -125,12 +125,15 @@ impl KeyQueues {
         });
     }
 
-    /// A connection is established. Renews all subscriptions, if the node can send messages.
+    /// A connection is established. If the node can send messages, renews the subscriptions that a lock needs. A huge message may
+    /// have ended the last connection, and the next one must not cost a holder its lock.
     pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.can_push().contains(node) {
             self.refusing.remove(node);
             for id in self.subscribed.clone() {
-                self.subscribe_queue(locks, cx, id);
+                if self.needs_messages(locks, id) {
+                    self.subscribe_queue(locks, cx, id);
+                }
             }
         }
     }

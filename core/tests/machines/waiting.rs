@@ -582,6 +582,20 @@ fn a_new_connection_subscribes_anew_and_tries_once_more() {
 }
 
 #[test]
+fn a_holder_does_not_subscribe_again() {
+    let mut world = waiting(1);
+    free(&mut world, 0);
+    assert!(asks_by(&mut world, 10));
+    let command = world.last.clone().unwrap();
+    world.answer(0, &command, Said::Done);
+    world.down(0);
+    connect(&mut world, 0);
+    while let Some(command) = world.next_command() {
+        assert_ne!(command.operation(), Operation::Subscribe);
+    }
+}
+
+#[test]
 fn a_refusal_from_before_a_new_connection_is_outdated() {
     let mut world = waiting(3);
     free(&mut world, 0);
