@@ -174,7 +174,7 @@ impl fmt::Display for ServerError {
                 " (the key's hash slot is moving to another node)"
             }
             "WRONGTYPE" if self.message.contains("wrong kind of value") => {
-                " (other data has the name of the lock, or a name that begins with quorlock:tokens)"
+                " (other data has the name of the lock or of its fair queue, or a name that begins with quorlock:tokens)"
             }
             _ => "",
         };
