@@ -259,7 +259,7 @@ pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     session: Session<()>,
     opened: Instant,
-    /// How long the node may take to answer each command.
+    /// How long the node may be silent after a command.
     patience: Duration,
 }
 
@@ -351,10 +351,11 @@ impl AdminConnection {
         Ok(replies)
     }
 
-    /// Reads until at least one more reply is complete. Pushes and parts of a reply give the node no more time.
+    /// Reads until at least one more reply is complete. A large reply on a slow link may take ten times the `patience` for each
+    /// read, but not forever.
     async fn next_replies(&mut self, mut on: impl FnMut(Received<'_, ()>)) -> io::Result<()> {
         let answered = self.session.answered();
-        within(self.patience, async {
+        within(self.patience.saturating_mul(10), async {
             while self.session.answered() == answered && self.session.in_flight() > 0 {
                 self.exchange(&mut on).await?;
             }
@@ -371,27 +372,29 @@ impl AdminConnection {
             Ok::<_, Infallible>(bytes.len())
         });
         while !output.is_empty() {
-            let written = poll_fn(|cx| self.stream.poll_write(cx, &output)).await?;
+            let written = poll_fn(|cx| self.stream.poll_write(cx, &output));
+            let written = within(self.patience, written).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             output.advance(written);
         }
         let mut chunk = [0; CHUNK];
-        let reason = match poll_fn(|cx| self.stream.poll_read(cx, &mut chunk)).await {
-            Ok(0) => "the server closed the connection".to_owned(),
-            Err(error) => error.to_string(),
-            Ok(length) => {
-                let bytes = chunk.get(..length).unwrap_or_default();
-                return self
-                    .session
-                    .receive(self.now(), bytes, on)
-                    .map_err(io::Error::other);
-            }
+        let read = async {
+            let read = poll_fn(|cx| self.stream.poll_read(cx, &mut chunk)).await;
+            let reason = match read {
+                Ok(0) => "the server closed the connection".to_owned(),
+                Ok(length) => return Ok(length),
+                Err(error) => error.to_string(),
+            };
+            let reason = self.session.explain_end(&reason);
+            Err(io::Error::other(String::from(reason)))
         };
-        Err(io::Error::other(String::from(
-            self.session.explain_end(&reason),
-        )))
+        let read = within(self.patience, read).await?;
+        let bytes = chunk.get(..read).unwrap_or_default();
+        self.session
+            .receive(self.now(), bytes, on)
+            .map_err(io::Error::other)
     }
 
     fn now(&self) -> quorlock_core::Instant {

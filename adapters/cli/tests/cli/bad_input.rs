@@ -483,7 +483,7 @@ fn named_variables(stderr: &str) -> Vec<&str> {
     tips.map(|(_, variable)| variable).collect()
 }
 
-/// Each byte would give the node more time.
+/// The node sends one byte at a time, so it is never silent for long.
 #[test]
 fn a_reply_that_never_ends_does_not_hang_the_command() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -496,7 +496,7 @@ fn a_reply_that_never_ends_does_not_hang_the_command() {
             stream.write_all(b"+").is_err()
         })
     });
-    let outcome = outcome(quorlock_on("arm", &[url], &["--wait", "1s"]));
+    let outcome = outcome(quorlock_on("arm", &[url], &["--wait", "300ms"]));
     assert_eq!(outcome.code(), 69, "{}", outcome.stderr);
     assert!(server.join().unwrap(), "{}", outcome.stdout);
 }
