@@ -151,12 +151,20 @@ pub(crate) fn acquired(part: &Guard, whole: &MultiGuard, until: u64, embedded: b
     Line::new(text, fields)
 }
 
-/// The job is done, usually by another host. It may run again after `again_in`.
-pub(crate) fn done_elsewhere(keys: &Keys, again_in: Duration) -> Line {
+/// The job is done, usually by another host. It may run again after `again_in`. `is_too_long` says that the mark lasts much
+/// longer than one that this host would leave.
+pub(crate) fn done_elsewhere(keys: &Keys, again_in: Duration, is_too_long: bool) -> Line {
     let left = span(again_in);
-    let text = format!("{keys} is already done, by this host or another one; again in {left}");
-    let fields = Fields::of("event", "done_elsewhere").with_keys(keys);
-    Line::new(text, fields.with("again_in_ms", millis(again_in)))
+    let warning = is_too_long.then_some(
+        "the mark lasts much longer than the interval: the clock of a server was set back, or the last run had another \
+         interval. `quorlock unlock` removes the mark",
+    );
+    let mut text = format!("{keys} is already done, by this host or another one; again in {left}");
+    text.extend(warning.map(|warning| format!("; {warning}")));
+    let fields = Fields::of("event", "done_elsewhere")
+        .with_keys(keys)
+        .with("again_in_ms", millis(again_in));
+    Line::new(text, fields.with("warning", warning)).urgent_if(is_too_long)
 }
 
 /// A part of the lock was released. `held` is how long it was held, and `extensions` how often it was renewed. `unconfirmed` are

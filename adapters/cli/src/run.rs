@@ -32,10 +32,6 @@ const KEY_STAYS: &str = "release not confirmed: these nodes may keep the key unt
 /// The warning about nodes that have not confirmed the mark of a job.
 const MARK_MISSING: &str = "mark not confirmed: these nodes may not know that the job is done";
 
-/// The error if a mark lasts more than twice as long as one that this host would leave.
-const LONG_MARK: &str = "the job is marked as done for much longer than its interval: the clock of a server was set back, or the \
-     last run had another interval. `quorlock unlock` removes the mark";
-
 /// How long a slow stderr may delay the start of the command.
 const FIRST_LINES: Duration = Duration::from_millis(100);
 
@@ -158,11 +154,8 @@ async fn session(
     let (guard, held_since) = match granted {
         Ok((Granted::Lock(guard), at)) => (guard, at),
         Ok((Granted::DoneElsewhere(again_in), _)) => {
-            report.say(&report::done_elsewhere(keys, again_in));
-            if args.done_for().is_some_and(|span| again_in > 2 * span) {
-                // logged as an error, so that even `--quiet` shows it
-                tracing::error!(key = %keys, "{LONG_MARK}");
-            }
+            let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
+            report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;
             return Ok(Exit::SUCCESS);
         }
