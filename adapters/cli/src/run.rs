@@ -9,9 +9,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, try_join, try_join_all};
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
-use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys};
+use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Ticket};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
@@ -38,10 +37,10 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 /// How long a slow stderr may delay the end of `quorlock`.
 const LAST_LINES: Duration = Duration::from_secs(2);
 
-/// How long the check of a cluster's seeds may delay the start of the command.
+/// The longest time that the seeds of a cluster get to show their maps, before the request for the lock.
 const SEEDS: Duration = Duration::from_secs(1);
 
-/// About how long a silent seed delays that start if another seed has answered.
+/// About how long a silent seed delays that request if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(args: &RunArgs) -> Exit {
@@ -132,28 +131,20 @@ async fn session(
             error,
         )
     })?;
-    let clients = Clients::start(args, secrets, groups.clone(), report)?;
-    let checks = groups
-        .iter()
-        .map(|group| seeds::check(&args.nodes, secrets, group, SEEDS, SILENT_SEED));
-    // drops the warnings, because the client reports the nodes that it needs and can't use
-    let checked = try_join_all(checks).map_ok(drop);
+    tokio::select! {
+        biased;
+        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => return Err(failed),
+        checked = check_seeds(args, secrets, &groups) => checked?,
+    }
+    let clients = Clients::start(args, secrets, groups, report)?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
-    let granted = acquire(args, keys, &clients, job.as_ref()).map_ok(|it| (it, Instant::now()));
-    let granted = tokio::select! {
-        biased;
-        // dropping the future of the request cancels it, or releases its lock
-        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
-        // the request must not wait for the check: a job that asks late may miss the mark of its last run
-        both = try_join(granted, checked) => both.map(|(granted, ())| granted),
-    };
-    let (guard, held_since) = match granted {
-        Ok((Granted::Lock(guard), at)) => (guard, at),
-        Ok((Granted::DoneElsewhere(again_in), _)) => {
+    let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
+        Ok(Granted::Lock(guard)) => guard,
+        Ok(Granted::DoneElsewhere(again_in)) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
             report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;
@@ -164,6 +155,7 @@ async fn session(
             return Err(failed);
         }
     };
+    let held_since = Instant::now();
     let until = unix_millis(guard.remaining());
     for part in guard.parts() {
         let embedded = args.embedded.is_some();
@@ -223,6 +215,30 @@ async fn session(
     }
 }
 
+/// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so this may take only a
+/// sixteenth of `--wait`, of a ticket's lease, and of the time that a job's mark lasts.
+async fn check_seeds(
+    args: &RunArgs,
+    secrets: &Secrets,
+    groups: &[NodeGroup],
+) -> Result<(), Failed> {
+    let wait = Some(args.wait()).filter(|it| !it.is_zero());
+    let spans = [
+        wait,
+        args.ticket.as_ref().map(Ticket::ttl),
+        args.done_for(),
+    ];
+    let limit = spans
+        .into_iter()
+        .flatten()
+        .fold(SEEDS, |limit, span| limit.min(span / 16));
+    for group in groups {
+        // drops the warnings, because the client reports the nodes that it needs and can't use
+        seeds::check(&args.nodes, secrets, group, limit, SILENT_SEED).await?;
+    }
+    Ok(())
+}
+
 /// The job of `--every` or `--at-least`.
 fn job(args: &RunArgs, clients: &Clients) -> Option<quorlock_tokio::Job> {
     let span = args.done_for()?;
@@ -241,7 +257,7 @@ enum Granted {
     Lock(MultiGuard),
 }
 
-/// Waits for the lock until `--wait` is over.
+/// Waits for the lock until `--wait` is over, a signal arrives, or the keeper dies.
 ///
 /// # Errors
 /// The lock was not acquired. The client may still be releasing votes.
@@ -250,6 +266,7 @@ async fn acquire(
     keys: &Keys,
     clients: &Clients,
     job: Option<&quorlock_tokio::Job>,
+    supervisor: &mut Supervisor,
 ) -> Result<Granted, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
     let one = |guard: quorlock_tokio::Guard| {
@@ -283,6 +300,8 @@ async fn acquire(
     };
     tokio::select! {
         biased;
+        // dropping the future of the request cancels it
+        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
         never = warn_of_own_lock(keys, args.permits), if args.embedded.is_none() => match never {},
     }

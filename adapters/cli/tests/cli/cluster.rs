@@ -104,13 +104,17 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     let ran = run(&[frozen.clone(), one.clone(), other]);
     assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
     assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+    for server in &servers[..2] {
+        let keys = Connection::to(server).call(&["DBSIZE"]);
+        assert_eq!(keys.value().as_int(), Some(0), "it has asked for no lock");
+    }
     let ran = run(&[frozen, one, format!("localhost:{}", servers[0].port())]);
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
-/// The check of the seeds would take a second.
+/// With a long `--wait`, the check would take a second.
 #[test]
-fn the_request_does_not_wait_for_the_check_of_the_seeds() {
+fn a_short_wait_shortens_the_check_of_the_seeds() {
     let _turn = turn::take();
     let servers = [(); 2].map(|()| Server::start_young(&Options::new()));
     servers.iter().for_each(Server::pause);
