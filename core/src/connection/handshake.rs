@@ -57,7 +57,7 @@ pub(crate) enum HandshakeStep {
 #[non_exhaustive]
 pub enum SessionError {
     /// The server has sent bytes that are not RESP, or a reply over a limit.
-    #[error("the server sent something that is not RESP, or is too large: {0}")]
+    #[error("the server's reply is not RESP, or is too large: {0}")]
     Decode(#[from] DecodeError),
     /// The server evicts keys when its memory is full, by this policy.
     #[error(

@@ -125,8 +125,9 @@ impl KeyQueues {
         });
     }
 
-    /// A connection is established. If the node can send messages, renews the subscriptions that a lock needs. A huge message may
-    /// have ended the last connection, and the next one must not cost a holder its lock.
+    /// A connection is established. If the node can send messages, renews the subscriptions that a lock needs. A huge message
+    /// ends a connection, so a client that only holds the key must not subscribe again. A client that also waits for a key still
+    /// subscribes, and such messages can keep it from renewing its locks.
     pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.can_push().contains(node) {
             self.refusing.remove(node);

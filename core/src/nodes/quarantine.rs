@@ -107,7 +107,7 @@ impl fmt::Display for QuarantineCause {
                 f,
                 "its clock jumped forward by {by:.1?}, as seen from this client's clock"
             ),
-            Self::ClockSetBack => f.write_str("its clock was set back to before its start, so its uptime is not known: restart the server"),
+            Self::ClockSetBack => f.write_str("its clock was set back to before its start, so its uptime is not known until the clock catches up or the server restarts"),
             Self::NotArmed => {
                 f.write_str("it is not armed: it is new, or was restarted, flushed or promoted")
             }
