@@ -258,9 +258,10 @@ fn items(reply: Value<'_>) -> Result<quorlock_resp::Items<'_>, SentinelError> {
     // a server that is no sentinel does not know the command
     match reply
         .as_error()
-        .filter(|it| !it.starts_with(b"ERR unknown command"))
+        .map(ServerError::new)
+        .filter(|it| !it.lacks_command())
     {
-        Some(line) => Err(SentinelError::Refused(ServerError::new(line))),
+        Some(error) => Err(SentinelError::Refused(error)),
         None => reply.as_items().ok_or(SentinelError::Unexpected),
     }
 }

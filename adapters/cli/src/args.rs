@@ -506,7 +506,7 @@ pub(crate) struct ArmArgs {
 /// The options of all commands that show locks.
 #[derive(Args, Debug)]
 pub(crate) struct AskArgs {
-    /// How long to wait for the nodes. A node has 70 % of this time to connect, and 25 % to answer each command. In total, `list`
+    /// How long to wait for the nodes. A node has 70 % of this time to connect, and 25 % to begin each answer. In total, `list`
     /// and `unlock` may take longer.
     #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     pub(crate) wait: Duration,

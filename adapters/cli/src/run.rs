@@ -223,11 +223,7 @@ async fn check_seeds(
     groups: &[NodeGroup],
 ) -> Result<(), Failed> {
     let wait = Some(args.wait()).filter(|it| !it.is_zero());
-    let spans = [
-        wait,
-        args.ticket.as_ref().map(Ticket::ttl),
-        args.done_for(),
-    ];
+    let spans = [wait, args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
     let limit = spans
         .into_iter()
         .flatten()

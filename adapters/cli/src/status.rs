@@ -165,14 +165,12 @@ async fn refused_writes(
         "READONLY",
     ];
     let is_cluster = observer.client.is_cluster();
-    let is_refusal = |probe: &[&[u8]], error: &str| match probe {
-        [b"TIME"] => error.starts_with("NOPERM") || error.starts_with("ERR unknown command"),
-        [b"SET", ..] if error.starts_with("ERR unknown command") => true,
+    let is_refusal = |probe: &[&[u8]], error: &ServerError| match (probe, error.code()) {
+        ([b"TIME"], code) => code == "NOPERM" || error.lacks_command(),
+        ([b"SET", ..], _) if error.lacks_command() => true,
         // in a cluster, the counters have other names
-        [b"ZSCORE", ..] => {
-            error.starts_with("NOPERM") || error.starts_with("WRONGTYPE") && !is_cluster
-        }
-        _ => CODES.iter().any(|code| error.starts_with(code)),
+        ([b"ZSCORE", ..], code) => code == "NOPERM" || code == "WRONGTYPE" && !is_cluster,
+        _ => CODES.iter().any(|code| error.message().starts_with(code)),
     };
     let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WRITE.to_vec()];
     probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
@@ -182,7 +180,7 @@ async fn refused_writes(
     let mut refusals = Vec::new();
     for (name, answer) in answers.await {
         for (probe, error) in probes.iter().zip(answer.into_iter().flatten()) {
-            if let Some(error) = error.filter(|it| is_refusal(probe, it.message())) {
+            if let Some(error) = error.filter(|it| is_refusal(probe, it)) {
                 refusals.push((name.clone(), error));
             }
         }

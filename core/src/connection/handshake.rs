@@ -206,8 +206,7 @@ impl Handshake {
             }
             (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
             (HandshakeStep::RaiseScore, Some(error))
-                if error.code() == "NOPERM"
-                    || error.message().starts_with("ERR unknown command") =>
+                if error.code() == "NOPERM" || error.lacks_command() =>
             {
                 self.info.cannot_count = Some(error);
             }
@@ -348,9 +347,7 @@ fn speaks_resp2_only(error: &ServerError, config: &NodeConfig) -> bool {
     if text.contains("PROXY") {
         return false;
     }
-    let unknown =
-        text.starts_with("ERR unknown command") || text.starts_with("ERR Unknown command");
-    unknown || text.starts_with("NOPROTO") || text.starts_with("NOPERM")
+    error.lacks_command() || text.starts_with("NOPROTO") || text.starts_with("NOPERM")
 }
 
 /// A field of the reply to `HELLO`, which is a map or a flat array of names and values.

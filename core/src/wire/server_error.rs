@@ -116,6 +116,13 @@ impl ServerError {
         self.code() == "CLUSTERDOWN"
     }
 
+    /// Whether the server lacks the command: it is too old, is no Redis server, or the command was renamed.
+    #[must_use]
+    pub fn lacks_command(&self) -> bool {
+        let message = &self.message;
+        message.starts_with("ERR unknown command") || message.starts_with("ERR Unknown command")
+    }
+
     /// Whether a key has another type than the command needs.
     pub(crate) fn is_wrong_type(&self) -> bool {
         self.code() == "WRONGTYPE"
