@@ -12,7 +12,7 @@ use quorlock_core::{
 };
 
 use crate::support::cluster::{ASKING, DONE, FOO, SLOTS, Wants, World};
-use crate::support::wire::{HELLO, Wire, commands};
+use crate::support::wire::{HELLO, RUN, Wire, commands, info};
 use crate::support::{at, config, millis, nodes};
 
 #[test]
@@ -483,6 +483,22 @@ fn a_release_that_waits_for_a_connection_follows_its_slot() {
 }
 
 #[test]
+fn a_release_waits_for_the_connection_to_a_node_that_imports_its_key() {
+    let mut world = World::halves();
+    let lock = hold(&mut world);
+    world.client.release(world.now, lock).unwrap();
+    world.sent("b");
+    world.receive("b", &World::ask("c"));
+    world.to(1_300);
+    assert!(!world.sent("b").contains(script::RELEASE.sha));
+    world.connect("c");
+    // the map still names `b`, which redirects again
+    assert!(world.sent("b").contains(script::RELEASE.sha));
+    world.receive("b", &World::ask("c"));
+    assert!(world.sent("c").contains(script::RELEASE.sha));
+}
+
+#[test]
 fn without_any_node_the_seeds_are_tried_again() {
     let mut world = World::new(&["seed"]);
     world.connect("seed");
@@ -821,6 +837,31 @@ fn a_seed_grants_nothing_before_it_has_named_the_primaries() {
         world.receive("seed", &World::slots(&[(0, 16_383, primary)]));
         let is_asked = world.find("seed").is_some() && world.sent("seed").contains("foo");
         assert_eq!(is_asked, primary == "seed");
+    }
+}
+
+/// Some servers of a cluster say `standalone` in their answer to `HELLO`.
+#[test]
+fn a_seed_that_refuses_to_name_slots_is_refused_unless_it_is_in_a_cluster() {
+    for (line, is_refused) in [
+        ("redis_version:7.0.15", true),
+        ("redis_mode:cluster\r\n", false),
+    ] {
+        let mut wire = Wire::new(World::config(&["a"]));
+        wire.connect();
+        wire.receive("%1\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n");
+        wire.receive(&info(RUN).replace("redis_version:7.0.15", line));
+        wire.receive("-ERR no slots\r\n");
+        let problem = wire
+            .client
+            .problem(wire.now, wire.conn.node())
+            .unwrap()
+            .to_string();
+        assert_eq!(
+            problem.contains("leave out --cluster"),
+            is_refused,
+            "{problem}"
+        );
     }
 }
 
@@ -1307,6 +1348,27 @@ fn a_lock_is_seldom_renewed_without_its_primary_and_soon_after_a_failover() {
         failures += events.iter().filter(is_failure).count();
     }
     panic!("not renewed, after {failures} failures");
+}
+
+/// A lock without automatic renewals has told its caller of the failure, and the caller decides.
+#[test]
+fn a_new_map_repeats_a_failed_renewal_at_once_if_it_is_automatic() {
+    for auto_extend in [true, false] {
+        let mut world = World::halves();
+        let request = AcquireRequest {
+            auto_extend,
+            ..AcquireRequest::new("foo", Ttl::from_millis(10_000))
+        };
+        let lock = world.client.acquire(world.now, request).unwrap();
+        world.sent("b");
+        world.receive("b", DONE);
+        world.break_off("b");
+        world.to(1_200);
+        renew(&mut world, lock);
+        tell(&mut world, 1_200, "a");
+        world.client.handle_timeout(world.now);
+        assert_eq!(world.sent("a").contains(script::EXTEND.sha), auto_extend);
+    }
 }
 
 /// Asks `b` for `foo`, and gets it from `a`, which a new map has named. `b` has not answered yet.

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::BytesMut;
-use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo, TimedAnswer};
+use quorlock_core::commands::{Answer, NodeState, Operation, RunId, ServerInfo, TimedAnswer};
 use quorlock_core::server::script;
 use quorlock_core::{Config, Event, Fencing, RestartCheck, ServerError, Ttl, Wait};
 use quorlock_resp::Decoder;
@@ -139,6 +139,21 @@ fn a_user_without_scripts_is_told_what_to_allow() {
     assert_eq!(problem.to_string(), words);
 }
 
+#[test]
+fn a_user_without_zadd_is_told_what_to_allow() {
+    for refusal in ["NOPERM no permissions", "ERR unknown command 'ZADD'"] {
+        let mut wire = Wire::new(Config {
+            fencing: Fencing::On,
+            ..config(1)
+        });
+        wire.connect();
+        wire.receive(HELLO);
+        wire.receive(&info(&"a".repeat(40)).replace("ERR syntax error", refusal));
+        let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
+        assert!(problem.contains("allow ZADD"), "{problem}");
+    }
+}
+
 // --- Replies ---
 
 const VERBS: [Operation; 5] = [
@@ -213,6 +228,15 @@ fn a_script_that_releases_answers_its_code_only() {
     }
 }
 
+/// A token only counts if it has raised the counter.
+#[test]
+fn zadd_says_whether_it_has_raised_the_counter() {
+    for (bytes, is_raised) in [(":1\r\n", true), (":0\r\n", false)] {
+        let found = read(Operation::RaiseCounter, bytes).unwrap();
+        assert_eq!(found.answer, Answer::RaiseCounter(Ok(is_raised)));
+    }
+}
+
 #[test]
 fn a_handover_is_answered_with_two_codes() {
     for (code, released) in [
@@ -271,6 +295,13 @@ fn every_command_may_be_answered_with_an_error() {
             let refused = Said::Refused(ServerError::new(b"ERR no")).to(verb);
             assert_eq!(reply.answer, refused, "{verb:?} {reply:?}");
         }
+        // a renewal that finds other data under its key has lost that key
+        let expected = match verb {
+            Operation::Extend => Said::Missing,
+            _ => Said::Refused(ServerError::new(b"WRONGTYPE no")),
+        };
+        let reply = read(verb, "-WRONGTYPE no\r\n").unwrap();
+        assert_eq!(reply.answer, expected.to(verb));
     }
 }
 

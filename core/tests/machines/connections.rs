@@ -93,6 +93,12 @@ fn another_kind_of_server_is_named() {
         let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
         assert!(problem.contains(words), "{problem}");
     }
+    // a server that has answered `HELLO` is no other kind of server
+    let mut wire = greeting(config(1));
+    wire.receive(HELLO);
+    wire.receive("HTTP/1.1 400 Bad Request\r\n");
+    let problem = wire.client.problem(wire.now, node(0)).unwrap().to_string();
+    assert!(!problem.contains("an HTTP server answers"), "{problem}");
 }
 
 #[test]

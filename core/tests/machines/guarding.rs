@@ -609,14 +609,18 @@ fn a_quarantine_that_is_over_does_not_keep_a_clock_from_being_cleared() {
 /// The first clock is slow. The client suspects the second one until it knows the third.
 #[test]
 fn a_single_try_asks_a_node_whose_clock_is_cleared() {
-    let mut world = guarded(3, RestartCheck::Uptime);
-    world.acquire(Wait::Try);
-    for (index, ahead) in [0, HOUR_US, HOUR_US].into_iter().enumerate() {
-        world.no_command();
-        connect_ahead(&mut world, index, ahead, 9_999);
+    // if the first server is young, no node votes until the third one connects
+    for first_uptime in [9_999, 1] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        world.acquire(Wait::Try);
+        for (index, ahead) in [0, HOUR_US, HOUR_US].into_iter().enumerate() {
+            world.no_command();
+            let uptime = if index == 0 { first_uptime } else { 9_999 };
+            connect_ahead(&mut world, index, ahead, uptime);
+        }
+        assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
+        world.no_event();
     }
-    assert_eq!(world.command(Operation::Acquire).to, nodes(&[1, 2]));
-    world.no_event();
 }
 
 /// Only the last node could show that the suspect clock is right. The nodes that have not been asked show nothing.

@@ -365,32 +365,38 @@ fn without_auto_extension_nothing_is_sent() {
 /// The release of the last holder was still on its way to one node. If one of the others fails now, the lock is lost.
 #[test]
 fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
-    let mut world = World::new(3);
-    world.acquire(Wait::Try);
-    let command = world.command(Operation::Acquire);
-    world.answer(0, &command, held(TTL));
-    world.answer(1, &command, Said::Done);
-    world.answer(2, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
-    world.run_to(20);
-    let renewal = world.command(Operation::Extend);
-    world.answer(0, &renewal, Said::Missing);
-    world.answer(1, &renewal, Said::Done);
-    world.answer(2, &renewal, Said::Done);
-    assert_eq!(world.command(Operation::Repair).to, nodes(&[0]));
+    for refusal in [held(TTL), Said::DeadlinePassed] {
+        let mut world = World::new(3);
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.answer(0, &command, refusal);
+        world.answer(1, &command, Said::Done);
+        world.answer(2, &command, Said::Done);
+        assert!(matches!(world.event(), Event::Acquired(_)));
+        world.run_to(20);
+        let renewal = world.command(Operation::Extend);
+        world.answer(0, &renewal, Said::Missing);
+        world.answer(1, &renewal, Said::Done);
+        world.answer(2, &renewal, Said::Done);
+        assert_eq!(world.command(Operation::Repair).to, nodes(&[0]));
+    }
 }
 
 #[test]
 fn a_node_that_lacked_the_script_after_the_grant_gets_the_key_soon() {
-    let mut world = World::new(3);
-    world.acquire(Wait::Try);
-    let command = world.command(Operation::Acquire);
-    world.answer(1, &command, Said::Done);
-    world.answer(2, &command, Said::Done);
-    world.answer(0, &command, failed("NOSCRIPT No matching script"));
-    world.event();
-    world.run_to(200);
-    world.command(Operation::Extend);
+    // a full node would refuse the key again
+    for (error, is_soon) in [("NOSCRIPT No matching script", true), ("OOM", false)] {
+        let mut world = World::new(3);
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.answer(1, &command, Said::Done);
+        world.answer(2, &command, Said::Done);
+        world.answer(0, &command, failed(error));
+        world.event();
+        world.run_to(200);
+        let next = world.next_command().map(|it| it.operation());
+        assert_eq!(next, is_soon.then_some(Operation::Extend), "{error}");
+    }
 }
 
 /// The node refuses after the grant, and the rival's key stays for a while. The pauses between the renewals double.
@@ -1376,6 +1382,20 @@ fn a_slow_node_is_repaired() {
     }
 }
 
+/// A repair is only safe after a quorum has confirmed the lock.
+#[test]
+fn a_slow_node_is_not_repaired_while_the_next_renewal_is_open() {
+    let mut world = World::new(3);
+    world.hold();
+    let extend = renewed_without_the_last_node(&mut world, 334);
+    world.now = at(668);
+    world.set.handle_timeout(world.now);
+    world.command(Operation::Extend);
+    world.answer(2, &extend, Said::Missing);
+    assert_eq!(world.command(Operation::Extend).to, nodes(&[2]));
+    world.no_command();
+}
+
 /// Its key may have expired. The failure of a second node before the next regular renewal would then cost the lock.
 #[test]
 fn a_node_that_has_missed_a_renewal_gets_one_when_it_is_back() {
@@ -1413,4 +1433,47 @@ fn a_node_whose_acquire_was_lost_gets_a_renewal_when_it_is_back() {
     let acquire = world.command(Operation::Acquire);
     reconnect_the_last_node(&mut world, &acquire);
     world.command(Operation::Extend);
+}
+
+#[test]
+fn a_node_that_stalls_causes_no_early_renewal() {
+    let mut world = World::new(3);
+    world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer(0, &acquire, Said::Done);
+    world.answer(1, &acquire, Said::Done);
+    world
+        .set
+        .handle_node(world.now, node(2), NodeState::Stalled);
+    world.set.handle_timeout(world.now);
+    world.no_command();
+}
+
+/// The lock needs node 1 for a quorum, and has no other reason to renew before it is lost.
+#[test]
+fn a_failed_renewal_is_repeated_each_time_a_node_is_back() {
+    let mut world = World::new(3);
+    world.hold();
+    world.down(1);
+    world.down(2);
+    while world.poll_event().is_some() {}
+    let extend = world.first_renewal();
+    world.answer(0, &extend, Said::Done);
+    for _ in 0..2 {
+        world.ready(1);
+        world.set.handle_timeout(world.now);
+        let again = world.command(Operation::Extend);
+        world.down(1);
+        world.answer(1, &again, Said::ConnectionLost);
+    }
+}
+
+#[test]
+fn many_locks_renew_within_an_eighth_of_their_validity_when_a_node_is_back() {
+    let mut world = World::new(3);
+    world.down(2);
+    hold_many(&mut world, 300, ttl(TTL));
+    world.ready(2);
+    world.set.handle_timeout(at(VALIDITY / 8 + 1));
+    assert_eq!(commands(&mut world).len(), 300);
 }

@@ -643,6 +643,27 @@ fn marks_that_one_node_refuses_leave_room_for_new_locks() {
     }
 }
 
+/// The node may have granted each of these locks, and its keys would block other clients.
+#[test]
+fn a_client_with_many_releases_repeats_those_that_a_quorum_needs() {
+    let mut config = config(1);
+    config.limits.locks = 4;
+    config.limits.in_flight = 4;
+    let mut world = World::with(&config);
+    for _ in 0..4 {
+        world.acquire(Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.answer(0, &acquire, failed("ERR upstream timed out"));
+        failure(world.event());
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, failed("BUSY a script is running"));
+    }
+    world.set.handle_timeout(at(100));
+    for _ in 0..4 {
+        world.command(Operation::Release);
+    }
+}
+
 /// Node 1 is silent, and node 2 is full. The report is due when the mark ends or just before, so the caller can't read the mark back.
 #[test]
 fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
@@ -675,6 +696,22 @@ fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
             "{span}: {verdict:?}"
         );
     }
+}
+
+/// Node 2 is full, so it only deletes the key.
+#[test]
+fn a_node_without_the_mark_counts_as_released_if_a_quorum_has_the_mark() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    world.set.finish(world.now, lock, millis(500)).unwrap();
+    let mark = world.command(Operation::HandOver);
+    world.answer(2, &mark, failed("OOM command not allowed"));
+    world.run_to(400);
+    let release = world.command(Operation::Release);
+    world.answer(2, &release, Said::Done);
+    world.answer(0, &mark, both(Said::Done, Said::Done));
+    world.answer(1, &mark, both(Said::Done, Said::Done));
+    assert_eq!(released(world.event()).report.released, nodes(&[0, 1, 2]));
 }
 
 /// The script grants a mark that is already there. So this answer shows that the first attempt has not left one.
@@ -761,6 +798,32 @@ fn a_mark_lasts_as_long_as_a_server_can_keep_it() {
     world.set.finish(world.now, lock, year).unwrap();
     let mark = world.command(Operation::HandOver);
     assert_eq!((mark.owner, mark.ttl), (Owner::DONE, Ttl::MAX));
+}
+
+/// A frozen server may run the mark late, when the client has exited and can't end its old connection.
+#[test]
+fn a_mark_has_a_deadline_even_where_kill_is_allowed() {
+    let mut world = guarded(1, RestartCheck::Off);
+    let clock = Some(clock(&world, 0));
+    world.ready_with(0, ServerInfo { clock, ..up(9_999) });
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    let deadline = (EPOCH + 60_000_000).to_string();
+    assert!(encoded(&world, 0, &mark).contains(&deadline));
+}
+
+#[test]
+fn a_mark_of_no_length_is_a_plain_release() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    world.set.finish(world.now, lock, millis(0)).unwrap();
+    let release = world.command(Operation::Release);
+    world.answer(2, &release, held(TTL));
+    world.answer(0, &release, Said::Done);
+    world.answer(1, &release, Said::Done);
+    assert_eq!(released(world.event()).verdict, Verdict::Verified);
+    world.run_to(400);
+    world.no_command();
 }
 
 /// A mark must also get to a node that lacks our key. And waiting hosts must be able to see one that is sent late.
@@ -1120,6 +1183,39 @@ fn a_lock_is_adopted_where_its_owner_has_it() {
     assert_eq!(refused, Err(RequestError::SeveralDetached));
 }
 
+/// That key would block a repair. Another client that tries to adopt the lock may put it back.
+#[test]
+fn an_adoption_deletes_the_detached_key_on_the_other_nodes() {
+    let other = other_owner();
+    let mut world = World::new(3);
+    let (_, command) = adopt(&mut world, other);
+    world.answer(0, &command, both(Said::HeldByOther(None), held(TTL)));
+    world.answer(1, &command, both(Said::Done, Said::Done));
+    world.answer(2, &command, both(Said::Done, Said::Done));
+    let delete = world.command(Operation::Release);
+    assert_eq!((delete.to, delete.owner), (nodes(&[0]), other));
+    world.answer(0, &delete, held(TTL));
+    run_to(&mut world, 20);
+    let renewal = world.command(Operation::Extend);
+    world.answer(0, &renewal, held(TTL));
+    let again = world.command(Operation::Release);
+    assert_eq!((again.to, again.owner), (nodes(&[0]), other));
+}
+
+/// The node refuses to give the key back for now, so the second round finds the key of the first one.
+#[test]
+fn an_adoption_outlasts_the_key_of_its_own_lost_round() {
+    let mut world = World::new(1);
+    let (_, first) = adopt(&mut world, other_owner());
+    world.answer(0, &first, failed("ERR upstream timed out"));
+    let back = world.command(Operation::HandOver);
+    world.run_to(100);
+    let second = world.command(Operation::HandOver);
+    world.answer(0, &back, failed("BUSY a script is running"));
+    world.answer(0, &second, both(Said::HeldByOther(None), held(TTL)));
+    world.no_event();
+}
+
 /// The node that is up is no quorum, so the client does not ask it.
 #[test]
 fn an_adoption_does_not_wait_for_a_node_that_is_not_asked() {
@@ -1301,6 +1397,23 @@ fn a_node_that_refuses_to_give_the_key_back_gets_a_release() {
         world.answer(0, &back, both(Said::Done, refusal));
         let release = world.command(Operation::Release);
         assert_eq!((release.to, release.owner), (nodes(&[0]), command.owner));
+    }
+}
+
+#[test]
+fn a_key_is_given_back_only_once_if_the_node_no_longer_has_it() {
+    let unreplicated = Said::TooFewReplicas { got: 0, wanted: 1 };
+    for said in [
+        both(Said::Done, unreplicated),
+        both(Said::Missing, Said::DeadlinePassed),
+    ] {
+        let mut world = World::new(1);
+        let (lock, _) = adopt(&mut world, other_owner());
+        world.set.cancel(world.now, lock);
+        let back = world.command(Operation::HandOver);
+        world.answer(0, &back, said);
+        run_to(&mut world, 400);
+        world.no_command();
     }
 }
 
