@@ -34,7 +34,12 @@ pub(crate) async fn check(
     if !args.cluster || group.urls.len() < 2 {
         return Ok(Vec::new());
     }
-    let compare = || compare(args, secrets, group, limit, grace);
+    let seeds: Vec<_> = group
+        .nodes()?
+        .into_iter()
+        .map(|it| secrets.add_to(it))
+        .collect();
+    let compare = || compare(&seeds, limit, grace);
     compare()
         .or_else(|_| sleep(FAILOVER).then(|()| compare()))
         .await
@@ -42,18 +47,16 @@ pub(crate) async fn check(
 
 /// One attempt of [`check`].
 async fn compare(
-    args: &NodeArgs,
-    secrets: &Secrets,
-    group: &NodeGroup,
+    seeds: &[NodeUrl],
     limit: Duration,
     grace: Duration,
 ) -> Result<Vec<String>, Failed> {
-    let ask = |url: NodeUrl| {
-        let name = url.name().to_owned();
-        let seed = AdminConnection::open(secrets.add_to(url), args.accept_eviction, limit, limit);
+    let ask = |url: &NodeUrl| {
+        let (name, accept_eviction) = (url.name().to_owned(), true);
+        let seed = AdminConnection::open(url.clone(), accept_eviction, limit, limit);
         within(limit, seed.and_then(node_ids)).map(|ids| (name, ids))
     };
-    let mut answers: FuturesUnordered<_> = group.nodes()?.into_iter().map(ask).collect();
+    let mut answers: FuturesUnordered<_> = seeds.iter().map(ask).collect();
     let (began, mut patience) = (Instant::now(), Duration::MAX);
     let (mut maps, mut warnings) = (Vec::<(String, HashSet<String>)>::new(), Vec::new());
     while let Ok(Some((name, answer))) =
