@@ -351,8 +351,8 @@ impl AdminConnection {
         Ok(replies)
     }
 
-    /// Reads until at least one more reply is complete. A large reply on a slow link may take ten times the `patience` for each
-    /// read, but not forever.
+    /// Reads until at least one more reply is complete. Each read has `patience`, and the whole reply ten times as much, because
+    /// it may be large.
     async fn next_replies(&mut self, mut on: impl FnMut(Received<'_, ()>)) -> io::Result<()> {
         let answered = self.session.answered();
         within(self.patience.saturating_mul(10), async {

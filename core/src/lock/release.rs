@@ -226,8 +226,8 @@ impl PendingRelease {
         }
         self.count(node, reply);
         // A broken connection may have left an acquire in the buffers of the server, which may run after this release, until its
-        // deadline. We know when the release was sent, but not when the node has executed it. That acquire can't take a key whose
-        // mark lasts beyond this deadline, so such a node needs no repeat.
+        // deadline. We know when the release was sent, but not when the node has executed it. A node needs no repeat if its mark
+        // outlasts that deadline.
         let is_marked = |next: &NextOwner| next.marks_until(node, self.window.until);
         if self.may_overtake.contains(node)
             && nodes.may_execute_stale(node, self.window.from)
