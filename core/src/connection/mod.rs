@@ -4,8 +4,6 @@
 //! queue in order, so a reply can never belong to the wrong command. Call `close` before the next `open`, because `open` drops
 //! the tags that are left.
 
-use crate::wire::command::PING;
-
 mod handshake;
 pub(crate) mod health;
 pub(crate) mod other_server;
@@ -24,6 +22,7 @@ use other_server::OtherServer;
 use crate::config::{Credentials, NodeConfig};
 use crate::nodes::server_info::ServerInfo;
 use crate::time::Instant;
+use crate::wire::command::PING;
 use crate::wire::replication::Replication;
 
 /// `HELLO 3`, sent after each unsubscribe so that its reply marks the end of the answer. The push can't mark the end: if a slot
