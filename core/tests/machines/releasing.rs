@@ -864,15 +864,21 @@ fn a_mark_is_complete_when_the_replicas_of_a_node_without_the_key_have_it() {
     world.no_command();
 }
 
-/// The mark ends before the deadline of the acquire, so it can't keep that acquire out.
-#[test]
-fn a_release_follows_a_short_mark_behind_a_late_acquire() {
+/// A client without `CLIENT KILL` holds a lock on one node, and has just reconnected. The old connection may still have an acquire.
+fn held_before_a_late_acquire() -> (World, LockId) {
     let mut world = World::unconnected(&config(1));
     world.ready_with(0, cannot_kill());
     let lock = world.hold();
     world.now = at(1);
     world.down(0);
     world.ready_with(0, cannot_kill());
+    (world, lock)
+}
+
+/// The mark ends before the deadline of the acquire, so it can't keep that acquire out.
+#[test]
+fn a_release_follows_a_short_mark_behind_a_late_acquire() {
+    let (mut world, lock) = held_before_a_late_acquire();
     world.set.finish(world.now, lock, millis(100)).unwrap();
     let mark = world.command(Operation::HandOver);
     world.answer(0, &mark, both(Said::Done, Said::Done));
@@ -1719,12 +1725,7 @@ fn the_release_in_a_handover_is_repeated_behind_a_late_acquire() {
 /// A late acquire can't take a key that has a mark. So the client need not wait for its deadline before it closes.
 #[test]
 fn a_mark_is_not_repeated_behind_a_late_acquire() {
-    let mut world = World::unconnected(&config(1));
-    world.ready_with(0, cannot_kill());
-    let lock = world.hold();
-    world.now = at(1);
-    world.down(0);
-    world.ready_with(0, cannot_kill());
+    let (mut world, lock) = held_before_a_late_acquire();
     let mark = world.finish(lock);
     world.answer(0, &mark, both(Said::Done, Said::Done));
     world.set.close(world.now, at(10_000));
