@@ -158,6 +158,12 @@ fn the_majority_decides_between_primaries_of_one_epoch() {
     let url = format!("redis+sentinel://{first}/orders?sentinel={second}&sentinel={third}");
     smol::block_on(lock_on(&client_of(&url), &new));
 
+    // a sentinel that is named twice has one vote; with two, it would tie with the others, and win because it comes first
+    let twice = client_of(&format!("{url}&sentinel={first}"));
+    smol::block_on(twice.ready(PATIENCE)).unwrap();
+    assert!(locks_on(&twice, &new));
+    drop(twice);
+
     // this client can only ask the sentinel with the old primary at first
     sentinels[1..].iter().for_each(Server::pause);
     let client = client_of(&url);
@@ -241,20 +247,6 @@ fn locks_on(client: &Client, server: &Server) -> bool {
     is_there
 }
 
-/// With two votes, the stale sentinel would tie with the others, and win because it comes first.
-#[test]
-fn a_sentinel_that_is_named_twice_has_one_vote() {
-    let _turn = turn::take();
-    let plain = Options::new();
-    let [old, new] = [(); 2].map(|()| Server::start(&plain));
-    let sentinels = [&old, &new, &new].map(|primary| sentinel_of(primary, 1, &plain));
-    let [stale, second, third] = sentinels.each_ref().map(Server::address);
-    let query = format!("sentinel={stale}&sentinel={second}&sentinel={third}");
-    let client = client_of(&format!("redis+sentinel://{stale}/orders?{query}"));
-    smol::block_on(client.ready(PATIENCE)).unwrap();
-    assert!(locks_on(&client, &new));
-}
-
 /// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
 #[test]
 fn a_client_remembers_the_highest_epoch() {
@@ -264,7 +256,7 @@ fn a_client_remembers_the_highest_epoch() {
 }
 
 /// Two sentinels of three name the new primary, and answer too late for a new connection. Their epoch is not higher than that of
-/// the first one. Sentinels with the `permissions` `-sentinel|master` do not name their epoch.
+/// the first one. Sentinels with `-sentinel|master` in their ACL do not name their epoch.
 #[test]
 fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
     let _turn = turn::take();
