@@ -218,7 +218,7 @@ pub enum RequestError {
         /// The limit.
         max: usize,
     },
-    /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows, or too many releases are open.
+    /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows, or too many releases are pending.
     #[error(
         "this client has reached its limit of {limit} locks: release some, or raise `limits.locks`"
     )]
@@ -227,7 +227,7 @@ pub enum RequestError {
         limit: usize,
     },
     /// [`Limits::in_flight`](crate::Limits::in_flight) calls of [`inspect`](crate::CoreClient::inspect) have no result yet.
-    #[error("{limit} calls of `inspect` are open: wait for their results, and then ask again")]
+    #[error("{limit} calls of `inspect` are pending: wait for their results, and then ask again")]
     TooManyInspections {
         /// The limit.
         limit: usize,

@@ -51,7 +51,7 @@ impl BlockingClient {
     /// Returns who holds the lock `key`, without acquiring it.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         block_on(self.0.inspect(key))
     }
@@ -59,7 +59,7 @@ impl BlockingClient {
     /// Takes a lock away from its holder, who notices this at its next renewal. Returns who has the lock afterwards.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
     pub fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         block_on(self.0.unlock(key))
     }

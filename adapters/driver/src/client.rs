@@ -106,7 +106,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
     pub async fn inspect(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         self.inspect_for(owned(key), InspectFor::Holder).await
     }
@@ -141,7 +141,7 @@ impl Client {
     /// [`LockStatus::nodes`] shows an error for that node.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
     pub async fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let key = owned(key);
         self.first_connections().await;
@@ -154,7 +154,7 @@ impl Client {
     /// later run.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are open.
+    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
     pub async fn unlock_owners(
         &self,
         key: impl AsRef<[u8]>,

@@ -134,7 +134,7 @@ impl Client {
     /// ```
     ///
     /// The job runs at most once each time, as long as a majority of the nodes has the mark. A node does not have it if it was
-    /// down at the end of the job, or too slow for a client with very many open releases, or if it has lost its keys since.
+    /// down at the end of the job, or too slow for a client with very many pending releases, or if it has lost its keys since.
     pub fn job(&self, name: impl AsRef<[u8]>) -> Job {
         Job::new(self.lock(name))
     }

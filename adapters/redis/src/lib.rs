@@ -75,7 +75,7 @@ use tokio::runtime::Handle;
 use tokio::task;
 
 /// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. After a
-/// timeout, the client sends all open releases again. Without this limit, they would time out again and again, and so would
+/// timeout, the client sends all pending releases again. Without this limit, they would time out again and again, and so would
 /// renewals.
 const PIPELINE: usize = 256 * 1024;
 

@@ -54,7 +54,7 @@ impl CoreClient {
             .receive(now, bytes, |received| reader.take(received));
         let found = reader.found;
         // `WAIT` needs no stall timer of its own: the timer of the command before it is still running
-        if !link.deferred.granted.is_empty() && link.deferred.open_waits == 0 {
+        if !link.deferred.granted.is_empty() && link.deferred.pending_waits == 0 {
             link.ask_for_replicas(now);
         }
         let recovered = link.has_recovered(now, &self.config.timing);
@@ -321,7 +321,7 @@ impl Reader<'_> {
 
     /// Completes the answers to all earlier grants with the number of replicas. Other answers were passed on before.
     fn count_replicas(&mut self, value: Value<'_>) {
-        self.deferred.open_waits = self.deferred.open_waits.saturating_sub(1);
+        self.deferred.pending_waits = self.deferred.pending_waits.saturating_sub(1);
         let Some(replication) = self.replication else {
             return;
         };

@@ -34,9 +34,9 @@ use crate::wire::server_error::ServerError;
 /// Makes a node execute the next command although it does not have the slot yet.
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 
-/// The most `WAIT` commands that a node may have open at a time. Each one blocks the connection, so further grants share a later
+/// The most `WAIT` commands that a node may have pending at a time. Each one blocks the connection, so further grants share a later
 /// one.
-const OPEN_WAITS: u8 = 2;
+const PENDING_WAITS: u8 = 2;
 
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_COALESCED: usize = 32;
@@ -694,7 +694,7 @@ impl CoreClient {
         // Without `fsync`, send `WAIT` right behind the command. With `fsync`, `handle_input` sends `WAITAOF` only after the node
         // has granted something, because `WAITAOF` may block the connection for a second.
         if replication.is_some_and(|it| it.is_for(operation) && !it.fsync)
-            && link.deferred.open_waits < OPEN_WAITS
+            && link.deferred.pending_waits < PENDING_WAITS
         {
             link.ask_for_replicas(now);
         }
@@ -803,7 +803,7 @@ impl CoreClient {
         self.on_connection_end(node, problem);
     }
 
-    /// A connection has ended. Its open commands get no answer.
+    /// A connection has ended. Its pending commands get no answer.
     fn on_connection_end(&mut self, node: NodeId, mut problem: Problem) {
         let now = self.locks.cx.now;
         let Some(link) = self.links.get_mut(node.index()) else {
@@ -844,7 +844,7 @@ impl CoreClient {
                 // the grants that wait for this answer do not count
                 NodeRequest::Replicas => {
                     let granted = self.links.get_mut(node.index()).map(|link| {
-                        link.deferred.open_waits = 0;
+                        link.deferred.pending_waits = 0;
                         core::mem::take(&mut link.deferred.granted)
                     });
                     for (command, _) in granted.into_iter().flatten() {

@@ -144,7 +144,7 @@ impl Handshake {
         self.steps.len()
     }
 
-    /// Handles the reply to the oldest open command. Returns true if the handshake is complete.
+    /// Handles the reply to the oldest pending command. Returns true if the handshake is complete.
     pub(crate) fn handle_reply(
         &mut self,
         sent: Instant,

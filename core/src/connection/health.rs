@@ -66,7 +66,7 @@ pub(crate) struct Link {
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
     pub(crate) deferred: Deferred,
-    /// Credentials that were set while the handshake was open. The client logs in with them after it.
+    /// Credentials that were set while the handshake was pending. The client logs in with them after it.
     pub(crate) next_login: Option<Credentials>,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
     pub(crate) credentials_change: bool,
@@ -102,7 +102,7 @@ pub(crate) struct Deferred {
     /// Grants that wait for their replicas. The next answer to [`Replicas`](NodeRequest::Replicas) is for all of them.
     pub(crate) granted: VecDeque<(CommandId, Answer)>,
     /// How many [`Replicas`](NodeRequest::Replicas) have no answer yet.
-    pub(crate) open_waits: u8,
+    pub(crate) pending_waits: u8,
     /// Commands that were sent as one. The next answers to [`Coalesced`](NodeRequest::Coalesced) are for them, in this order.
     pub(crate) coalesced: VecDeque<CommandId>,
 }
@@ -111,7 +111,7 @@ pub(crate) struct Deferred {
 pub(crate) enum LinkPhase {
     /// The adapter connects, and must do so before a deadline.
     Connecting,
-    /// The handshake is open, with the same deadline.
+    /// The handshake is pending, with the same deadline.
     Handshake,
     /// In use.
     Ready,
@@ -180,7 +180,7 @@ impl Link {
 
     /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
     pub(crate) fn ask_for_replicas(&mut self, now: Instant) {
-        self.deferred.open_waits += 1;
+        self.deferred.pending_waits += 1;
         for (request, command) in &self.waits {
             self.session.send(now, *request, command);
         }
@@ -256,7 +256,7 @@ impl Link {
     }
 
     /// Whether the connection may be replaced by a new one, to learn more about the server: it has lasted for a while, and no
-    /// command is open.
+    /// command is pending.
     pub(crate) fn is_old_and_idle(&self, now: Instant, timing: &Timing) -> bool {
         self.phase == LinkPhase::Ready
             && self.session.in_flight() == 0
@@ -278,7 +278,7 @@ impl Link {
             return Instant::NEVER;
         }
         let Some(since) = self.session.waiting_since() else {
-            // Only nudges are open. A new command sets the timer only if nothing is open, so keep the timer running.
+            // Only nudges are pending. A new command sets the timer only if nothing is pending, so keep the timer running.
             return now + NUDGE_AFTER;
         };
         let due = since.max(self.session.answered()).max(self.nudged) + NUDGE_AFTER;
@@ -307,8 +307,8 @@ impl Link {
         }
     }
 
-    /// When to check a handshake that is open at `now`. A proxy may accept a connection and never serve it. If the node has worked
-    /// before, leases may depend on it, so the client probes it before the deadline.
+    /// When to check a handshake that is pending at `now`. A proxy may accept a connection and never serve it. If the node has
+    /// worked before, leases may depend on it, so the client probes it before the deadline.
     pub(crate) fn check_handshake_at(&self, now: Instant, timing: &Timing) -> Instant {
         if self.handshake_probes > 0 {
             self.connect_ends.min(now + timing.stall_after)
@@ -392,7 +392,7 @@ impl Link {
     /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer
     /// must still arrive.
     fn stall_after(&self, timing: &Timing) -> Duration {
-        if self.deferred.open_waits > 0 {
+        if self.deferred.pending_waits > 0 {
             let waited = self.replicas_take.saturating_add(timing.stall_after / 4);
             timing.stall_after.max(waited)
         } else {

@@ -138,7 +138,7 @@ impl<T> Session<T> {
         self.expect(now, CommandKind::Handshake);
     }
 
-    /// The connection has ended. Returns the tags of the open commands, in the order in which they were sent.
+    /// The connection has ended. Returns the tags of the pending commands, in the order in which they were sent.
     pub fn close(&mut self) -> impl Iterator<Item = T> + use<T> {
         self.ready = false;
         self.info = ServerInfo::default();
@@ -324,7 +324,7 @@ impl<T> Session<T> {
         self.is_full = false;
     }
 
-    /// Whether the oldest open command was added after the last call of `write`. A command that is stuck behind a full socket
+    /// Whether the oldest pending command was added after the last call of `write`. A command that is stuck behind a full socket
     /// counts as written.
     #[must_use]
     pub fn is_unwritten(&self) -> bool {
@@ -403,7 +403,7 @@ impl<T> Session<T> {
         self.queue.len()
     }
 
-    /// When the oldest open command was sent.
+    /// When the oldest pending command was sent.
     #[must_use]
     pub fn waiting_since(&self) -> Option<Instant> {
         // Nudges do not count. Otherwise each nudge to a distant server would cause the next one, and could stall the node.

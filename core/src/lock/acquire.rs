@@ -1,9 +1,9 @@
 //! How a lock is acquired: rounds of votes.
 //!
 //! ```text
-//! ask_nodes ─> open_round ─> on_answer ─> decide ─┬─> win_round ─> lease
-//!     ^                                           └─> lose_round ─┬─> fail
-//!     └────────────────── at once, or after a pause ──────────────┘
+//! ask_nodes ─> enter_round ─> on_answer ─> decide ─┬─> win_round ─> lease
+//!     ^                                            └─> lose_round ─┬─> fail
+//!     └─────────────────── at once, or after a pause ──────────────┘
 //! ```
 //!
 //! The pauses are in [`wait`](super::wait), and the reasons of a failure in [`failure`](super::failure). The
@@ -82,7 +82,7 @@ pub(crate) struct Acquisition {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum State {
-    /// A round is open: it has started, and has not ended yet.
+    /// A round is pending: it has started, and has not ended yet.
     Acquiring(Round),
     /// Waits for the first round, or for the next one.
     BackingOff(RetryPlan),
@@ -97,7 +97,7 @@ pub(crate) enum Next {
     Failed,
     /// The acquisition fails for this reason. With `None`, it reports why the first lock of its key queue holds it up.
     FailQueued(Option<AcquireFailure>),
-    /// The open round has won. A [lease](super::lease::Lease) replaces the acquisition.
+    /// The pending round has won. A [lease](super::lease::Lease) replaces the acquisition.
     Granted(Validity),
     /// A round was lost, and the lock waits for the next one.
     Paused,
@@ -277,7 +277,7 @@ impl Acquisition {
             cx.nodes.late = NodeSet::EMPTY;
             cx.nodes.missed_round = NodeSet::EMPTY;
         }
-        self.open_round(cx, ends, Rivalry::of(began), None)
+        self.enter_round(cx, ends, Rivalry::of(began), None)
     }
 
     /// Starts a round that gets the key from another lock of this client, which ends with this release.
@@ -296,11 +296,11 @@ impl Acquisition {
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
         let ends = cx.round_end(self.request.ttl);
-        self.open_round(cx, ends, Rivalry::of(cx.now), Some(release))
+        self.enter_round(cx, ends, Rivalry::of(cx.now), Some(release))
     }
 
     /// Draws the owner and the token of a new round, and sends its commands. With a `release`, the round is a handover.
-    fn open_round(
+    fn enter_round(
         &mut self,
         cx: &mut Context,
         ends: Instant,
@@ -529,7 +529,7 @@ impl Acquisition {
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
-                // the node has answered the open round, so it is not late; an answer to an earlier round would not show that
+                // the node has answered the pending round, so it is not late; an answer to an earlier round would not show that
                 cx.nodes.late.remove(node);
                 if answer.as_ref().is_err_and(CommandError::is_no_script)
                     && round.sent_eval.insert(node)
@@ -589,11 +589,15 @@ impl Acquisition {
             Ok(AcquireReply::NotNext(left)) => (Vote::Contended, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
             Ok(AcquireReply::TokenTooLow(counter)) => {
-                let open = match self.state {
+                let pending = match self.state {
                     State::Acquiring(round) => Some(round),
                     State::BackingOff(_) | State::Queued(_) => None,
                 };
-                if self.history_mut().counters.follow(cx, node, counter, open) {
+                if self
+                    .history_mut()
+                    .counters
+                    .follow(cx, node, counter, pending)
+                {
                     (Vote::TokenTooLow, Problem::TokenTooLow)
                 } else {
                     (Vote::Declined, Problem::CounterAhead)
@@ -644,7 +648,7 @@ impl Acquisition {
         }
     }
 
-    /// The open round, or else the last lost one.
+    /// The pending round, or else the last lost one.
     pub(super) fn latest_round(&mut self) -> Option<&mut Round> {
         match &mut self.state {
             State::Acquiring(round) => Some(round),
@@ -785,7 +789,7 @@ impl Acquisition {
             round.rivalry.patience_ends = Instant::NEVER;
             return self.decide(cx);
         }
-        let (open, mut round) = (*round, *round);
+        let (pending, mut round) = (*round, *round);
         round.expire();
         if !is_past_deadline {
             return self.lose_round(cx, round);
@@ -797,10 +801,10 @@ impl Acquisition {
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
-        let earlier = self.history().last_round.or(was_short.then_some(open));
+        let earlier = self.history().last_round.or(was_short.then_some(pending));
         // if this round has won, report this one: it has failed only because it waits for the former holder
         let judged = earlier
-            .filter(|_| age < cx.config.timing.stall_after && open.decision() != Decision::Won)
+            .filter(|_| age < cx.config.timing.stall_after && pending.decision() != Decision::Won)
             .unwrap_or(round);
         let reason = self.failure(cx, &judged);
         self.fail(cx, &judged, reason)
@@ -837,7 +841,7 @@ impl Acquisition {
         let history = self.history_mut();
         history.counters.raise(token);
         history.note_round(cx, round);
-        self.open_round(cx, ends, rivalry, Some(release))
+        self.enter_round(cx, ends, rivalry, Some(release))
     }
 
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
@@ -871,7 +875,7 @@ impl Acquisition {
         Some(release)
     }
 
-    /// The release of what the open round has taken or may still take.
+    /// The release of what the pending round has taken or may still take.
     pub(crate) fn cancel(&self, cx: &Context) -> Option<PendingRelease> {
         match &self.state {
             State::Acquiring(round) => self.release_of(cx, round),
@@ -923,8 +927,8 @@ impl Acquisition {
         }
     }
 
-    /// A node of the open round has started or stopped voting. If it starts, it takes part as soon as a quorum votes. If it stops,
-    /// its grant may no longer count.
+    /// A node of the pending round has started or stopped voting. If it starts, it takes part as soon as a quorum votes. If it
+    /// stops, its grant may no longer count.
     fn on_voter_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
@@ -945,8 +949,12 @@ impl Acquisition {
         let declined = refusers.intersection(round.failed).difference(node.into());
         let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
         if fresh.is_empty() {
-            let is_open = round.decision() != Decision::Lost && *round == before;
-            return if is_open { Next::Stay } else { self.decide(cx) };
+            let is_pending = round.decision() != Decision::Lost && *round == before;
+            return if is_pending {
+                Next::Stay
+            } else {
+                self.decide(cx)
+            };
         }
         if before.asked.union(before.asked_again).is_empty() {
             // no node has the token yet, and by now the clocks are known
@@ -966,7 +974,7 @@ fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
     round.granted.contains(node) && cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node)
 }
 
-/// Whether a round stays open although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
+/// Whether a round stays pending although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
 /// still connecting may show that these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
     let (group, others) = (round.group, cx.nodes.granting.union(round.awaited));
@@ -977,7 +985,7 @@ fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
 
 /// In a cluster, the node that votes can change during a round.
 impl Acquisition {
-    /// The slots of a cluster have moved. An open round asks the new node of the slot, unless it was redirected. A lock that
+    /// The slots of a cluster have moved. A pending round asks the new node of the slot, unless it was redirected. A lock that
     /// lacked a quorum tries again if the new node votes.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) -> Next {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
@@ -1031,8 +1039,8 @@ impl Acquisition {
         Some(self.decide(cx))
     }
 
-    /// Whether a round stays open although it can't win at present. Another node of the cluster may still name the primary of the
-    /// slot.
+    /// Whether a round stays pending although it can't win at present. Another node of the cluster may still name the primary of
+    /// the slot.
     fn waits_for_cluster(&self, cx: &Context, round: &Round) -> bool {
         if !cx.topology.is_cluster() {
             return false;

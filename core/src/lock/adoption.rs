@@ -44,15 +44,15 @@ impl Adoption {
             let next_owner = release.next_owner.as_ref();
             let gives_back = next_owner.is_some_and(|it| it.owner == self.from);
             let nodes = release.outstanding().intersection(round.contended);
-            let is_open = cx.topology.is_cluster() || !nodes.is_empty();
-            gives_back && is_open && release.owner != round.owner
+            let is_pending = cx.topology.is_cluster() || !nodes.is_empty();
+            gives_back && is_pending && release.owner != round.owner
         };
         // a node that refuses only our token still has the detached lock
         may_hold.union(round.token_too_low).is_empty() && !cx.releases.values().any(is_overtaken)
     }
 }
 
-/// Whether a round stays open although it can't win. The missing answers decide between two reasons: another client has adopted
+/// Whether a round stays pending although it can't win. The missing answers decide between two reasons: another client has adopted
 /// the lock, or too few nodes can be reached.
 pub(super) const fn needs_more_answers(round: &Round) -> bool {
     let may_refuse = round.contended.union(round.pending());

@@ -94,7 +94,7 @@ impl Renewals {
     }
 
     /// The number of renewals that a node has not answered yet.
-    pub(crate) fn open_on(&self, node: NodeId) -> usize {
+    pub(crate) fn pending_on(&self, node: NodeId) -> usize {
         self.unanswered.get(&node).copied().unwrap_or(0)
     }
 
@@ -109,7 +109,7 @@ impl Renewals {
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.
     pub(crate) fn have_capacity(&self, group: Group, locks: usize) -> bool {
         let most = LEAST_RENEWALS.max(locks / LOCKS_PER_RENEWAL);
-        let is_full = |node: &NodeId| self.open_on(*node) >= most;
+        let is_full = |node: &NodeId| self.pending_on(*node) >= most;
         group.suffices_without(group.voters.iter().filter(is_full).collect())
     }
 }

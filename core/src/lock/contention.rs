@@ -10,7 +10,7 @@ pub(crate) const MAX_RIVALS: u32 = 8;
 /// the time of one round for each rival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Contention {
-    /// A message has started the open round, or will start the next one.
+    /// A message has started the pending round, or will start the next one.
     woken: bool,
     rivals: u32,
 }

@@ -1,4 +1,4 @@
-//! What all locks of a client share: the time, the nodes, open releases, and the queues of commands and events.
+//! What all locks of a client share: the time, the nodes, pending releases, and the queues of commands and events.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -202,9 +202,9 @@ impl Context {
     }
 
     /// The number of unanswered renewals on a node, up to [`max_unsent`](Self::max_unsent). They do not count against the limit
-    /// for acquires, because a client with many locks keeps that many open for seconds.
+    /// for acquires, because a client with many locks keeps that many pending for seconds.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
-        self.renewals.open_on(node).min(self.max_unsent())
+        self.renewals.pending_on(node).min(self.max_unsent())
     }
 
     /// Backpressure: returns a function that tells whether a group has capacity, so that a round may start now.
@@ -294,7 +294,7 @@ impl Context {
         last.is_some_and(|it| it.released.is_empty() && it.keys == *keys)
     }
 
-    /// Whether a release of this owner is still open on this node.
+    /// Whether a release of this owner is still pending on this node.
     pub(crate) fn is_deleting(&self, owner: Owner, node: NodeId) -> bool {
         let mut releases = self.releases.values();
         releases.any(|it| it.owner == owner && it.outstanding().contains(node))
@@ -320,16 +320,16 @@ impl Context {
         self.settle_release(id);
     }
 
-    /// Whether the open releases have reached half of the limit at which they stop new locks.
+    /// Whether the pending releases have reached half of the limit at which they stop new locks.
     fn has_many_releases(&self) -> bool {
         let limits = self.config.limits;
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
     }
 
     /// Returns the nodes to which the client does not send the mark of a job; usually none. A node that does not answer keeps a
-    /// release open for a minute or more. So if many releases are open, the client skips nodes that are down, stalled or busy (a
-    /// busy node may just have frozen). It never skips a node that `may_hold` our key, and skips none unless the rest is a
-    /// quorum.
+    /// release pending for a minute or more. So if many releases are pending, the client skips nodes that are down, stalled or
+    /// busy (a busy node may just have frozen). It never skips a node that `may_hold` our key, and skips none unless the rest is
+    /// a quorum.
     pub(crate) fn left_out_of_mark(&self, group: Group, may_hold: NodeSet) -> NodeSet {
         let prompt = self.nodes.responsive.difference(self.busy);
         let absent = group.voters.difference(prompt.union(may_hold));

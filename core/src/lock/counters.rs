@@ -52,7 +52,7 @@ impl Counters {
         cx: &Context,
         node: NodeId,
         counter: u64,
-        open: Option<Round>,
+        pending: Option<Round>,
     ) -> bool {
         let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
         if cx.nodes.server_us(cx.now).is_some_and(is_ahead) {
@@ -63,7 +63,7 @@ impl Counters {
                 let target = self.high_counter(cx, round.group)?;
                 Some(round.token > Some(FencingToken::new(target)))
             };
-            if open.and_then(is_high_enough).unwrap_or(self.was_lowered) {
+            if pending.and_then(is_high_enough).unwrap_or(self.was_lowered) {
                 return false;
             }
         }

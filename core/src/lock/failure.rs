@@ -135,7 +135,7 @@ impl Acquisition {
         let has_quorum = group.suffices_with(cx.nodes.granting);
         if let Some(round) = round {
             let reason = self.failure(cx, &round);
-            // an open round still waits for nodes that have stalled, so it does not show the outage
+            // a pending round still waits for nodes that have stalled, so it does not show the outage
             if reason != AcquireFailure::Deadline || has_quorum {
                 return (Some(reason), self.problems(cx, &round));
             }

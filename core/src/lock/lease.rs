@@ -75,7 +75,7 @@ struct Upkeep {
     renewal: Option<Renewal>,
     /// Nodes that have not answered the last renewal yet.
     renewing: NodeSet,
-    /// Another renewal was requested while one was open.
+    /// Another renewal was requested while one was pending.
     renew_again: bool,
     /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
     sent_eval: NodeSet,
@@ -172,8 +172,8 @@ impl Renewal {
         }
     }
 
-    /// Opens the renewal again, and returns the `connected` nodes to ask: those that have failed, and those that were busy with
-    /// the previous renewal and have answered it since.
+    /// Makes the renewal pending again, and returns the `connected` nodes to ask: those that have failed, and those that were
+    /// busy with the previous renewal and have answered it since.
     const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
         let free = self.asked_later.difference(renewing);
         self.asked_later = self.asked_later.difference(free);
@@ -221,7 +221,7 @@ impl Renewal {
 }
 
 impl Lease {
-    /// Reports the grant, and returns the lease that the open round of `lock` has won.
+    /// Reports the grant, and returns the lease that the pending round of `lock` has won.
     pub(crate) fn start(cx: &mut Context, lock: &Acquisition, validity: Validity) -> Option<Self> {
         let State::Acquiring(round) = &lock.state else {
             return None;
@@ -428,9 +428,9 @@ impl Lease {
     }
 
     /// The renewal, if it is not decided yet.
-    fn open_renewal(&mut self) -> Option<&mut Renewal> {
-        let is_open = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
-        self.upkeep.0.as_mut()?.renewal.as_mut().filter(is_open)
+    fn pending_renewal(&mut self) -> Option<&mut Renewal> {
+        let is_pending = |renewal: &&mut Renewal| renewal.outcome == Decision::Pending;
+        self.upkeep.0.as_mut()?.renewal.as_mut().filter(is_pending)
     }
 
     /// Asks every connected voter to renew the lease, including slow ones, whose answer may still be in time. A node that has not
@@ -459,8 +459,8 @@ impl Lease {
             // a slot may come back to a node, and brings the key along
             self.upkeep.missing = NodeSet::EMPTY;
         }
-        let is_open = self.open_renewal().is_some();
-        self.upkeep.renew_again &= is_open;
+        let is_pending = self.pending_renewal().is_some();
+        self.upkeep.renew_again &= is_pending;
         self.upkeep.renewal = Some(renewal);
         self.renew_at = Instant::NEVER;
         self.ask_to_renew(cx, to.difference(renewal.asked_later), false);
@@ -488,8 +488,8 @@ impl Lease {
         }
     }
 
-    /// Renews the lease. If the last attempt is still open or has just failed, only asks the nodes whose vote is missing, because
-    /// the votes of the others still count.
+    /// Renews the lease. If the last attempt is still pending or has just failed, only asks the nodes whose vote is missing,
+    /// because the votes of the others still count.
     fn renew_or_retry(&mut self, cx: &mut Context) {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
@@ -539,7 +539,7 @@ impl Lease {
                 // a slow node may never answer before the next renewal
                 self.repair(cx, node.into());
             }
-            if let Some(renewal) = self.open_renewal()
+            if let Some(renewal) = self.pending_renewal()
                 && renewal.asked_later.remove(node)
             {
                 if !cx.nodes.connected.contains(node) {
@@ -605,7 +605,7 @@ impl Lease {
             // nodes answer in order, so they have answered the acquire
             self.upkeep.asked_again = NodeSet::EMPTY;
         }
-        if self.is_held && self.upkeep.renew_again && self.open_renewal().is_none() {
+        if self.is_held && self.upkeep.renew_again && self.pending_renewal().is_none() {
             self.renew(cx);
         }
         self.upkeep.free_if_empty();
@@ -613,7 +613,7 @@ impl Lease {
 
     fn conclude_renewal(&mut self, cx: &mut Context) {
         let (lock, user_data) = (LockId(self.id), self.user_data);
-        let Some(renewal) = self.open_renewal() else {
+        let Some(renewal) = self.pending_renewal() else {
             return;
         };
         let validity = cx.validity(renewal.started, renewal.ttl);
@@ -706,8 +706,9 @@ impl Lease {
         self.may_hold = self.may_hold.union(nodes);
         self.upkeep.missing = self.upkeep.missing.difference(nodes);
         self.note_keys_end(cx);
-        // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two open repairs, the first could find
-        // another owner and remove the node from `may_hold`. The second could then set our key, and we would never release it.
+        // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two pending repairs, the first could
+        // find another owner and remove the node from `may_hold`. The second could then set our key, and we would never release
+        // it.
         self.ask_to_repair(cx, nodes.difference(self.upkeep.sent_eval), false);
     }
 
@@ -772,7 +773,7 @@ impl Lease {
         // a node that imports the key does not have its slot yet
         let imports = |it: &mut Renewal| it.redirects.asking && it.group.voters.contains(node);
         let is_voter = cx.topology.concerns(self.keys.first(), node)
-            || self.open_renewal().is_some_and(imports);
+            || self.pending_renewal().is_some_and(imports);
         if !is_responsive || !is_voter {
             return;
         }
@@ -782,7 +783,7 @@ impl Lease {
             || self.upkeep.renewal.is_some_and(has_missed);
         let needs_renewal =
             self.upkeep.failures > 0 || is_in_doubt && self.upkeep.returned.insert(node);
-        let renewal = self.open_renewal();
+        let renewal = self.pending_renewal();
         if renewal.is_some_and(|renewal| renewal.failed.remove(node)) {
             self.ask_to_renew(cx, node.into(), false);
         } else if needs_renewal {
@@ -832,7 +833,7 @@ impl Lease {
         to: RedirectTarget,
     ) -> bool {
         let is_current = self.attempt == attempt;
-        let Some(renewal) = self.open_renewal().filter(|_| is_current) else {
+        let Some(renewal) = self.pending_renewal().filter(|_| is_current) else {
             return false;
         };
         if !renewal.redirects.follow(to.asking) {
@@ -852,10 +853,10 @@ impl Lease {
         true
     }
 
-    /// Requests a new length of the lease. Returns true if an open renewal must end first.
+    /// Requests a new length of the lease. Returns true if a pending renewal must end first.
     pub(crate) fn extend(&mut self, ttl: Ttl) -> bool {
         self.wanted = ttl;
-        self.upkeep.renew_again = self.open_renewal().is_some();
+        self.upkeep.renew_again = self.pending_renewal().is_some();
         self.upkeep.renew_again
     }
 

@@ -375,7 +375,7 @@ impl Acquisition {
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
 
-    /// How long other owners have kept this lock waiting, up to the start of the open round.
+    /// How long other owners have kept this lock waiting, up to the start of the pending round.
     pub(crate) fn waited_for_others(&self) -> Duration {
         match (&self.state, self.history().blocked_since) {
             (State::Acquiring(round), Some(since)) => round.started.duration_since(since),

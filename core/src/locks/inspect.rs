@@ -27,7 +27,7 @@ const SILENT: CommandError = CommandError::NotSent(Problem::Silent);
 /// The inspections that some nodes have not answered yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
-    open: Slab<Inspection>,
+    running: Slab<Inspection>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,12 +43,12 @@ struct Inspection {
 
 impl Inspections {
     pub(super) fn len(&self) -> usize {
-        self.open.len()
+        self.running.len()
     }
 
     /// When the next inspection ends without all answers.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.open.next_timeout()
+        self.running.next_timeout()
     }
 
     /// Asks every connected voter of these keys, including nodes in quarantine.
@@ -66,7 +66,7 @@ impl Inspections {
             let problem = problem.unwrap_or(Problem::Connecting);
             (node, Err(CommandError::NotSent(problem)))
         });
-        let id = self.open.insert(|_| Inspection {
+        let id = self.running.insert(|_| Inspection {
             keys: keys.clone(),
             purpose,
             asked: cx.now,
@@ -80,7 +80,7 @@ impl Inspections {
         });
         cx.send(command(id, pending, keys));
         let timeout = cx.now + cx.config.timing.round_timeout;
-        self.open.set_timer(id, timeout);
+        self.running.set_timer(id, timeout);
         if pending.is_empty() {
             self.report(cx, id, &SILENT);
         }
@@ -93,7 +93,7 @@ impl Inspections {
         id: Id,
         answer: Result<StoredLock, CommandError>,
     ) {
-        if let Some(inspection) = self.open.get_mut(id)
+        if let Some(inspection) = self.running.get_mut(id)
             && inspection.pending.remove(node)
         {
             let found = &mut inspection.found;
@@ -112,7 +112,7 @@ impl Inspections {
                     until = until.max(inspection.asked + DISTANT);
                 }
                 let round_ends = inspection.asked + cx.config.timing.round_timeout;
-                self.open.set_timer(id, until.min(round_ends));
+                self.running.set_timer(id, until.min(round_ends));
             }
         }
     }
@@ -126,7 +126,7 @@ impl Inspections {
         id: Id,
         to: RedirectTarget,
     ) -> bool {
-        let Some(inspection) = self.open.get_mut(id) else {
+        let Some(inspection) = self.running.get_mut(id) else {
             return false;
         };
         if !inspection.pending.contains(node) || !inspection.redirects.follow(to.asking) {
@@ -142,26 +142,26 @@ impl Inspections {
 
     /// Ends the inspections that are due.
     pub(super) fn on_timeout(&mut self, cx: &mut Context) {
-        while let Some(id) = self.open.pop_due(cx.now) {
+        while let Some(id) = self.running.pop_due(cx.now) {
             self.report(cx, id, &SILENT);
         }
     }
 
     /// Ends all inspections, because the client ends.
     pub(super) fn close(&mut self, cx: &mut Context) {
-        for id in self.open.ids() {
+        for id in self.running.ids() {
             self.report(cx, id, &CommandError::ConnectionLost);
         }
     }
 
     /// Ends an inspection. The nodes that have not answered get this error.
     fn report(&mut self, cx: &mut Context, id: Id, error: &CommandError) {
-        if let Some(Inspection { pending, found, .. }) = self.open.get_mut(id) {
+        if let Some(Inspection { pending, found, .. }) = self.running.get_mut(id) {
             let mut nodes = core::mem::take(&mut found.nodes);
             nodes.extend(pending.iter().map(|node| (node, Err(error.clone()))));
             nodes.sort_unstable_by_key(|(node, _)| *node);
             cx.emit(Event::Inspected(Inspected { nodes, ..*found }));
-            self.open.remove(id);
+            self.running.remove(id);
         }
     }
 }

@@ -178,7 +178,7 @@ impl Locks {
     /// Renews the lease, which then lasts for `ttl` from now. `Extended` or `ExtendFailed` follows. Automatic renewals use the
     /// new length from now on. A lease is never shortened.
     ///
-    /// If a renewal is already open, the next one waits until it ends; only the last requested length counts. So it does no harm
+    /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. So it does no harm
     /// to call this more often than the nodes answer. Returns how many results of earlier renewals you will poll before that of
     /// this call.
     ///
@@ -193,14 +193,14 @@ impl Locks {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         check_ttl(&self.cx.config, ttl)?;
-        let is_open = self.holding(lock.0, |lease, _| lease.extend(ttl));
-        let is_open = is_open.ok_or(UnknownLock)?;
+        let is_pending = self.holding(lock.0, |lease, _| lease.extend(ttl));
+        let is_pending = is_pending.ok_or(UnknownLock)?;
         let is_result = |event: &&Event| {
             matches!(event, Event::Extended(Extended { lock: of, .. })
                 | Event::ExtendFailed(ExtendFailed { lock: of, .. }) if *of == lock)
         };
-        let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_open);
-        if !is_open {
+        let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_pending);
+        if !is_pending {
             self.holding(lock.0, Lease::renew);
         }
         Ok(earlier)

@@ -27,7 +27,7 @@ const MOST_LISTENERS: usize = 64;
 
 impl Locks {
     /// The state of a node has changed. Before you report a node as ready again, return
-    /// [`CommandError::ConnectionLost`](crate::CommandError) for each open command of its old connection.
+    /// [`CommandError::ConnectionLost`](crate::CommandError) for each pending command of its old connection.
     pub fn handle_node(&mut self, now: Instant, node: NodeId, mut state: NodeState) {
         let now = self.advance(now);
         if !self.cx.nodes.members.contains(node) || self.is_closed() {

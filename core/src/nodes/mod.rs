@@ -79,7 +79,7 @@ pub(crate) struct Nodes {
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
-    /// set when it answers an open round or sends a message.
+    /// set when it answers a pending round or sends a message.
     pub(crate) late: NodeSet,
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,

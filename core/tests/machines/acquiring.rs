@@ -1224,7 +1224,7 @@ fn a_slow_node_that_freezes_does_not_hold_the_waiter_up() {
     assert!(granted.is_some());
 }
 
-/// `Locks` does not know how many answers are open, so only commands that were not polled hold a waiter up.
+/// `Locks` does not know how many answers are pending, so only commands that were not polled hold a waiter up.
 #[test]
 fn waiters_that_found_no_room_ask_when_the_earlier_commands_are_polled() {
     let mut config = config(3);
