@@ -760,7 +760,7 @@ impl CoreClient {
                 self.cut(node, problem);
             }
             LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at.min(nudge_at)),
-            LinkDuty::Ping => {
+            LinkDuty::Heartbeat => {
                 // the answer also shows whether the clock of the server has jumped
                 link.session
                     .send(now, NodeRequest::Lock(CommandId::CLOCK), TIME);

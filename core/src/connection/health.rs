@@ -132,8 +132,8 @@ pub(crate) enum LinkDuty<'a> {
     Disconnect(&'a str),
     /// Check again at this time.
     LookAt(Instant),
-    /// Send `TIME` (not `PING`), because the connection is idle.
-    Ping,
+    /// Send `TIME`, because the connection is idle.
+    Heartbeat,
     /// Find out whether the server answers on another connection, and check again at this time.
     Probe(Instant),
     /// Stop using the node for new locks: it has not answered for too long.
@@ -332,11 +332,11 @@ impl Link {
             return LinkDuty::LookAt(now + timing.stall_after);
         }
         let Some(since) = self.session.waiting_since() else {
-            let ping_at = self.session.answered() + timing.ping_after;
-            return if ping_at <= now {
-                LinkDuty::Ping
+            let heartbeat_at = self.session.answered() + timing.ping_after;
+            return if heartbeat_at <= now {
+                LinkDuty::Heartbeat
             } else {
-                LinkDuty::LookAt(ping_at)
+                LinkDuty::LookAt(heartbeat_at)
             };
         };
         // a slow server that still answers is not silent, however old the next command is

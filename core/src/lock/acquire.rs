@@ -11,7 +11,7 @@
 //!
 //! # Without a script
 //!
-//! A lock that expects no rivals asks by plain commands, which cost the server a quarter of a script:
+//! A lock that expects no rivals asks with two ordinary commands, which cost the server a quarter of a script:
 //!
 //! ```text
 //! SET key owner NX PX lease       takes the lock
@@ -25,8 +25,8 @@
 //! The client sends one `ZADD` for many locks. Its reply only has the number of counters that were raised. If one was not raised,
 //! the client asks that node for each of these locks by script. For the next second, fewer locks share a `ZADD`.
 //!
-//! The script does three more things, which plain commands do without:
-//! * It can have a deadline, after which it refuses to run. That is needed only where the client can't end its old connection with
+//! The script does three things that these commands do not:
+//! * It can refuse to run after the deadline of its round. That is needed only where the client can't end its old connection with
 //!   `CLIENT KILL`. There, the client never sends `SET`.
 //! * It reads the server's clock, by which leases end. Here, the client sends `TIME` ahead of the commands.
 //! * It refuses a token that is too far ahead. Here, the client checks that itself.
@@ -273,8 +273,8 @@ impl Acquisition {
             return Next::Stay;
         }
         if self.request.adopts.is_some() {
-            // an adoption must win in one round, so it waits even for nodes that were late before
-            cx.nodes.late = NodeSet::EMPTY;
+            // an adoption must win in one round, so it waits even for stragglers
+            cx.nodes.stragglers = NodeSet::EMPTY;
             cx.nodes.missed_round = NodeSet::EMPTY;
         }
         self.enter_round(cx, ends, Rivalry::of(began), None)
@@ -406,8 +406,8 @@ impl Acquisition {
 
     /// Asks nodes without a script if that is possible, and returns these nodes.
     ///
-    /// With plain commands, two clients might outbid each other without end. So only a lock that expects no rivals uses them: in its
-    /// first round, or after a message. If it loses after a message, it expects a rival.
+    /// Without a script, two clients might outbid each other without end. So only a lock that expects no rivals asks that way: in
+    /// its first round, or after a message. If it loses after a message, it expects a rival.
     fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
@@ -529,8 +529,8 @@ impl Acquisition {
         }
         match &mut self.state {
             State::Acquiring(round) if is_current => {
-                // the node has answered the pending round, so it is not late; an answer to an earlier round would not show that
-                cx.nodes.late.remove(node);
+                // the node has answered the pending round, so it is no straggler; an answer to an earlier round would not show that
+                cx.nodes.stragglers.remove(node);
                 if answer.as_ref().is_err_and(CommandError::is_no_script)
                     && round.sent_eval.insert(node)
                 {
@@ -662,8 +662,8 @@ impl Acquisition {
             return Next::Stay;
         };
         if !round.contended.is_empty()
-            && let late = split_vote::late_nodes(cx, &self.request, self.history(), round)
-            && let Some(step) = split_vote::next_step(round, late)
+            && let skipped = split_vote::nodes_to_skip(cx, &self.request, self.history(), round)
+            && let Some(step) = split_vote::next_step(round, skipped)
         {
             return self.on_split_vote(cx, step);
         }
@@ -784,8 +784,8 @@ impl Acquisition {
                 let round = *round;
                 return self.ask_again(cx, round);
             }
-            // nodes without an answer are late
-            cx.nodes.late = cx.nodes.late.union(round.pending());
+            // nodes without an answer are stragglers
+            cx.nodes.stragglers = cx.nodes.stragglers.union(round.pending());
             round.rivalry.patience_ends = Instant::NEVER;
             return self.decide(cx);
         }
@@ -802,7 +802,7 @@ impl Acquisition {
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
         let earlier = self.history().last_round.or(was_short.then_some(pending));
-        // if this round has won, report this one: it has failed only because it waits for the former holder
+        // if this round has won, report this one: it has failed only because it waits for a holder whose key was deleted
         let judged = earlier
             .filter(|_| age < cx.config.timing.stall_after && pending.decision() != Decision::Won)
             .unwrap_or(round);
@@ -812,7 +812,7 @@ impl Acquisition {
 
     /// If the round keeps its grants, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
-        if round.rivalry.keeps_grants() && round.is_freed(cx.nodes.late_at(cx.now)) {
+        if round.rivalry.keeps_grants() && round.is_freed(cx.nodes.stragglers_at(cx.now)) {
             self.ask_again(cx, round)
         } else {
             Next::Stay
@@ -826,7 +826,7 @@ impl Acquisition {
             return Next::Stay;
         };
         let (ends, rivalry) = if round.decision() == Decision::Won {
-            // The round has won, but the former holder must first notice that its key was deleted. The new round gets a new
+            // The round has won, but a holder must first notice that its key was deleted by hand. The new round gets a new
             // deadline, so the lock starts with a whole lease.
             (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
         } else if self.request.wait == Wait::Try {

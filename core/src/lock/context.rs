@@ -113,7 +113,7 @@ impl Context {
         self.owner(self.owners)
     }
 
-    /// Returns the servers' time from which a round with plain commands makes its token: `us`, or the last result plus 1 if that
+    /// Returns the servers' time from which a round without a script makes its token: `us`, or the last result plus 1 if that
     /// result is less than 4 ms ahead of `us`. So locks that start together get different tokens. They share one `ZADD`. If two
     /// of them had the same counter and token, it would raise too few counters, and all its locks would have to ask again.
     pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {

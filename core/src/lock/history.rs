@@ -35,8 +35,8 @@ pub(crate) struct History {
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
     /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
-    /// late. In an adoption, or after a round has kept its grants, any answer except an error adds the node: its next refusal may
-    /// show that the lock must give up.
+    /// stragglers. In an adoption, or after a round has kept its grants, any answer except an error adds the node: its next
+    /// refusal may show that the lock must give up.
     pub(super) known_alive: NodeSet,
 }
 

@@ -69,7 +69,7 @@ struct Upkeep {
     places: Option<Places>,
     /// Nodes that certainly do not have our key, because they were never asked or have said so.
     missing: NodeSet,
-    /// Nodes that were asked by script after a plain command had failed. They may have taken the lock the first time.
+    /// Nodes that were asked by script after a `SET` or `ZADD` had failed. They may have taken the lock the first time.
     asked_again: NodeSet,
     /// The last renewal, unless all nodes have confirmed it.
     renewal: Option<Renewal>,

@@ -67,7 +67,7 @@ pub(crate) struct Rivalry {
     /// Nodes on which a rival has the key. The other contended nodes have a key that is too old for a rival, or have refused for
     /// another reason.
     pub(crate) rival_nodes: NodeSet,
-    /// When nodes without an answer become late.
+    /// When nodes without an answer become stragglers.
     pub(crate) patience_ends: Instant,
     /// When the other nodes are asked again.
     pub(crate) ask_again_at: Instant,

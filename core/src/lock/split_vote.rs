@@ -1,10 +1,10 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
-//! wins the tie-break; it skips late nodes, and nodes whose key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps
-//! its grants*: it leaves its key on the nodes that have granted the lock. Then it asks the other nodes again. Every other client
-//! releases its grants and waits. So one client goes on, usually without waiting for a slow or silent node; [`late_nodes`] has
-//! the exceptions.
+//! wins the tie-break; it skips *stragglers* (nodes that are still silent well after the others have answered), and nodes whose
+//! key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps its grants*: it leaves its key on the nodes that have
+//! granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits. So one client goes on,
+//! usually without waiting for a slow or silent node; [`nodes_to_skip`] has the exceptions.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -120,8 +120,8 @@ impl Round {
     }
 }
 
-/// What to do next in a round with contended nodes, without waiting for `late` nodes. With `None`, the votes decide.
-pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
+/// What to do next in a round with contended nodes, without waiting for the `skipped` nodes. With `None`, the votes decide.
+pub(crate) fn next_step(round: &Round, skipped: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.contended.difference(round.token_too_low);
     let rivals = taken.intersection(round.rivalry.rival_nodes);
@@ -135,13 +135,13 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
         return None;
     }
     let pending = round.pending();
-    let (silent, expected) = (pending.intersection(late), pending.difference(late));
+    let (silent, expected) = (pending.intersection(skipped), pending.difference(skipped));
     let first = round.granted.union(rivals).union(expected).iter().next();
     let wins_tie_break = first.is_some_and(|node| round.granted.contains(node));
     let answered = round.granted.union(round.contended);
     if answered.len() < group.needed {
-        // Fewer nodes than a quorum have answered, so no client can win yet. The winner of the tie-break waits even for late
-        // nodes.
+        // Fewer nodes than a quorum have answered, so no client can win yet. The winner of the tie-break waits even for
+        // stragglers.
         let goes_on = round.decision() == Decision::Lost && wins_tie_break;
         return (!expected.is_empty() || goes_on).then_some(SplitStep::Wait);
     }
@@ -160,24 +160,24 @@ pub(crate) fn next_step(round: &Round, late: NodeSet) -> Option<SplitStep> {
 }
 
 /// The nodes for which a split vote does not wait.
-pub(super) fn late_nodes(
+pub(super) fn nodes_to_skip(
     cx: &Context,
     request: &AcquireRequest,
     history: &History,
     round: &Round,
 ) -> NodeSet {
     let is_early = cx.now < round.started + SLOW_NODE;
-    // Without rivals, we may need the vote of a late node to win. So wait for late nodes that are `known_alive`, until the round
+    // Without rivals, we may need the vote of a straggler to win. So wait for stragglers that are `known_alive`, until the round
     // is so old that they have probably frozen.
     let is_alone = round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
     let may_be_alive = is_early || cx.now < round.started + cx.config.timing.stall_after;
-    // Keep our grants where the key of the former holder was deleted. If we released them, other waiters would think that the
-    // former holder had released the lock.
+    // Keep our grants where the key of a holder was deleted by hand. If we released them, other waiters would think that this
+    // holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
-    // Two distant rivals may each ignore the late node where the other has its key. Then both think that they have won the
+    // Two distant rivals may each ignore the straggler where the other has its key. Then both think that they have won the
     // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
     let lasts_long = round.rivalry.lasts_long(cx.now)
-        && !round.is_freed(cx.nodes.late_at(cx.now).union(round.failed));
+        && !round.is_freed(cx.nodes.stragglers_at(cx.now).union(round.failed));
     // an adoption may wait for the whole round, because a second adoption would need the slow node too
     let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
     if protects_holder
@@ -186,9 +186,11 @@ pub(super) fn late_nodes(
     {
         NodeSet::EMPTY
     } else if may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
-        cx.nodes.late_at(cx.now).difference(history.known_alive)
+        cx.nodes
+            .stragglers_at(cx.now)
+            .difference(history.known_alive)
     } else {
-        cx.nodes.late_at(cx.now)
+        cx.nodes.stragglers_at(cx.now)
     }
 }
 
@@ -202,7 +204,7 @@ fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
     })
 }
 
-/// Whether a request waits even for nodes that were late before.
+/// Whether a request waits even for stragglers.
 fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) -> bool {
     if request.adopts.is_some() {
         // An adoption needs the slow nodes, because only nodes with the detached owner's key can grant it. But it does not wait
@@ -246,7 +248,7 @@ mod tests {
             all,
             NodeSet::EMPTY,
         );
-        let mut late = NodeSet::EMPTY;
+        let mut stragglers = NodeSet::EMPTY;
         for (node, letter) in (0..).filter_map(NodeId::new).zip(votes.chars()) {
             match letter {
                 'g' => round.count(node, Vote::Granted),
@@ -258,12 +260,12 @@ mod tests {
                 'o' => round.count(node, Vote::TokenTooLow),
                 'f' => round.count(node, Vote::Failed),
                 'l' => {
-                    late.insert(node);
+                    stragglers.insert(node);
                 }
                 _ => {}
             }
         }
-        next_step(&round, late)
+        next_step(&round, stragglers)
     }
 
     #[test]

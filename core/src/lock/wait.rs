@@ -213,7 +213,7 @@ impl Acquisition {
                 };
                 cx.now + left + expiry_margin(cx)
             } else {
-                // A message may never come: we have no subscription on a node, or a late node has no key to release.
+                // A message may never come: we have no subscription on a node, or a straggler has no key to release.
                 cx.now + cx.random.jitter(cx.config.timing.retry.longest)
             }
         } else if is_fair {
@@ -336,10 +336,10 @@ impl Acquisition {
             && !group.suffices_with(cx.nodes.granting.difference(will_report))
     }
 
-    /// Whether a quorum is possible without these nodes. Nodes that are late or can't vote now do not count.
+    /// Whether a quorum is possible without these nodes. Stragglers and nodes that can't vote now do not count.
     pub(super) fn could_win_without(&self, cx: &Context, held_on: NodeSet) -> bool {
         let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let missing = cx.nodes.late_at(cx.now).union(held_on);
+        let missing = cx.nodes.stragglers_at(cx.now).union(held_on);
         group.suffices_with(cx.nodes.granting.difference(missing))
     }
 }

@@ -80,7 +80,7 @@ pub(crate) struct Nodes {
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
     /// set when it answers a pending round or sends a message.
-    pub(crate) late: NodeSet,
+    pub(crate) stragglers: NodeSet,
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
     missed_round_at: Instant,
@@ -182,7 +182,7 @@ impl Nodes {
             &mut self.granting,
             &mut self.scriptless,
             &mut self.awaited,
-            &mut self.late,
+            &mut self.stragglers,
             &mut self.missed_round,
         ];
         for set in sets {
@@ -255,11 +255,11 @@ impl Nodes {
     }
 
     /// The nodes for which a split vote does not wait.
-    pub(crate) fn late_at(&self, now: Instant) -> NodeSet {
+    pub(crate) fn stragglers_at(&self, now: Instant) -> NodeSet {
         if self.missed_round_at + LONG_SILENCE <= now {
-            self.late.union(self.missed_round)
+            self.stragglers.union(self.missed_round)
         } else {
-            self.late
+            self.stragglers
         }
     }
 
@@ -370,7 +370,7 @@ impl Nodes {
 
     /// A node has sent a message, so it is not frozen.
     pub(crate) fn note_message(&mut self, node: NodeId) {
-        self.late.remove(node);
+        self.stragglers.remove(node);
         if let Some(entry) = self.entries.get_mut(node.index()) {
             entry.message_due = Instant::NEVER;
         }

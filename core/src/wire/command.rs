@@ -111,7 +111,7 @@ pub enum Instruction {
     Unsubscribe,
 }
 
-/// The request for a lock, with all its conditions.
+/// What a command asks a node to store for a lock, and under which conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     /// The value of the key.
@@ -123,7 +123,8 @@ pub struct Claim {
     /// The node must accept the token even if it is far ahead of the node's clock and counter. The client sets this if every quorum
     /// has a counter that is far ahead.
     pub allows_any_lead: bool,
-    /// If a node executes the command after this time, the client does not need the lock any more.
+    /// After this time, the client does not need the lock any more. A script can then refuse to run; see
+    /// [`ServerInfo::can_kill`](crate::commands::ServerInfo::can_kill).
     pub deadline: Instant,
     /// The place in the fair queue, if there is one.
     pub queue: Option<FairQueue>,
