@@ -20,9 +20,9 @@ use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
 
-/// How long a silent connection may go on after the server has answered on another one. A server that was frozen answers on all
-/// connections at nearly the same time. A server that only pauses its writes answers the probe at once, so the client replaces a
-/// healthy connection.
+/// After the server has answered a probe, the silent connection has this long to answer too, or the client replaces it. That is
+/// enough for a server that was frozen and has just resumed. A server that has paused only its writes answers the probe too, so
+/// there the client replaces a healthy connection.
 const LAST_CHANCE: Duration = Duration::from_millis(100);
 
 /// The time between two `PING`s to a silent server that [needs them](crate::commands::ServerInfo::needs_nudges).
@@ -91,7 +91,7 @@ pub(crate) struct Link {
     /// When the client next tries a second connection, if this one is still silent.
     probe_at: Instant,
     /// When the server last answered on a second connection.
-    probed: Option<Instant>,
+    probe_answered_at: Option<Instant>,
     /// When the client last sent a `PING` to [nudge](Self::nudge) the server.
     nudged: Instant,
 }
@@ -162,7 +162,7 @@ impl Link {
             session,
             replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
-            probed: None,
+            probe_answered_at: None,
             nudged: Instant::ORIGIN,
             counted: 0,
             phase: LinkPhase::Waiting,
@@ -228,11 +228,11 @@ impl Link {
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) && lasted {
             self.failures = 0;
         }
-        if self.phase == LinkPhase::Handshake && self.probed.is_some() {
+        if self.phase == LinkPhase::Handshake && self.probe_answered_at.is_some() {
             self.handshake_probes = self.handshake_probes.saturating_sub(1);
         }
         self.phase = LinkPhase::Waiting;
-        self.probed = None;
+        self.probe_answered_at = None;
         self.failures = self.failures.saturating_add(1);
         let pause = if permanent {
             // first somebody has to change the server or the client
@@ -247,7 +247,8 @@ impl Link {
     pub(crate) fn succeed(&mut self, now: Instant, timing: &Timing) {
         if self.phase == LinkPhase::Handshake {
             self.ready_since = now;
-            // each probe would delay the next slow handshake by a second
+            // If this handshake was slow, the next may be too, and a probe would end it by mistake. Each mistake costs about a
+            // second, so allow only one.
             let began = self.connect_ends.saturating_sub(timing.connect_timeout);
             let was_slow = began + timing.stall_after < now;
             self.handshake_probes = if was_slow { 1 } else { HANDSHAKE_PROBES };
@@ -318,7 +319,7 @@ impl Link {
     }
 
     fn handshake_health(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
-        match self.probed.map(|at| at + LAST_CHANCE) {
+        match self.probe_answered_at.map(|at| at + LAST_CHANCE) {
             _ if self.session.has_answered() => LinkDuty::LookAt(self.connect_ends),
             Some(dead_at) if dead_at <= now => LinkDuty::Disconnect(ONLY_THIS_IS_SILENT),
             Some(dead_at) => LinkDuty::LookAt(dead_at.min(self.connect_ends)),
@@ -369,7 +370,9 @@ impl Link {
 
     /// When a silent connection counts as dead because the server has answered on another one.
     fn dead_at(&self, silent_since: Instant) -> Option<Instant> {
-        let probed = self.probed.filter(|probed| *probed > silent_since)?;
+        let probed = self
+            .probe_answered_at
+            .filter(|probed| *probed > silent_since)?;
         Some(probed + LAST_CHANCE)
     }
 
@@ -380,7 +383,7 @@ impl Link {
 
     /// The server has answered on a second connection.
     pub(crate) fn answered_elsewhere(&mut self, now: Instant) {
-        self.probed = Some(now);
+        self.probe_answered_at = Some(now);
     }
 
     /// Whether a stalled node has answered enough to be used again.

@@ -8,6 +8,8 @@
 //!
 //! The pauses are in [`wait`](super::wait), and the reasons of a failure in [`failure`](super::failure). The
 //! [`history`](super::history) decides whether a lost round gets an *immediate retry*: a new round without a pause.
+//! [`split_vote`] decides what happens among rivals, and does not wait for *stragglers*: nodes that answer much later than the
+//! others. [`deleted_key`](super::deleted_key) delays a grant if the key of the former holder was deleted by hand.
 //!
 //! # Without a script
 //!
@@ -115,7 +117,7 @@ pub(crate) struct RetryPlan {
     /// Too few nodes could be reached. The round starts as soon as a quorum votes again.
     pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
-    pub(super) held_on: NodeSet,
+    pub(super) blocked_on: NodeSet,
     /// The message of a release has named this waiter as the next one in the fair queue.
     pub(super) is_next: bool,
     /// The nodes are busy, or are connecting. The round starts when they have capacity, and at `at` the lock gives up.
@@ -128,7 +130,7 @@ impl RetryPlan {
         Self {
             at,
             no_quorum: false,
-            held_on: NodeSet::EMPTY,
+            blocked_on: NodeSet::EMPTY,
             is_next: false,
             no_capacity: false,
         }
@@ -190,7 +192,7 @@ impl Acquisition {
     pub(crate) fn next_deadline(&self) -> Instant {
         let own = match &self.state {
             State::Acquiring(Round { ends, rivalry, .. }) => {
-                rivalry.patience_ends.min(rivalry.ask_again_at).min(*ends)
+                rivalry.patience_ends.min(rivalry.next_round_at).min(*ends)
             }
             State::BackingOff(plan) => plan.at,
             State::Queued(_) => Instant::NEVER,
@@ -238,8 +240,8 @@ impl Acquisition {
 
     /// Asks every node that can vote, all at the same time, as soon as they are a quorum.
     ///
-    /// If the nodes are busy, the lock first waits for capacity. Otherwise the client would have to leave out overloaded nodes,
-    /// and the other nodes would spend their time on rounds that can't win.
+    /// If the nodes are busy, the lock first waits for capacity. Otherwise some nodes would get so many commands that the client
+    /// has to leave them out, and the other nodes would spend their time on rounds that can't win.
     pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
         self.ask_nodes_until(cx, ends)
@@ -248,7 +250,7 @@ impl Acquisition {
     /// As [`ask_nodes`](Self::ask_nodes), for a round that `ends` at this time.
     pub(super) fn ask_nodes_until(&mut self, cx: &mut Context, ends: Instant) -> Next {
         cx.waiting_rounds.forget(self.id.index());
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
         let history = self.history();
         let retried = history
             .last_round
@@ -310,8 +312,8 @@ impl Acquisition {
         let release = release.map(|release| cx.add_release(release));
         let owner = cx.next_owner();
         let keys = &self.request.keys;
-        let granting = cx.nodes.granting;
-        let group = cx.group(keys, granting);
+        let eligible = cx.nodes.eligible;
+        let group = cx.group(keys, eligible);
         let (mut lead, mut seen) = (Duration::ZERO, None);
         if let Some(history) = &mut self.history {
             lead = history.token_lead(cx, rivalry);
@@ -319,12 +321,12 @@ impl Acquisition {
             seen = history.counters.highest();
         }
         let mut server_us = cx.nodes.server_us(cx.now + lead);
-        if self.attempt == 0 || self.history().is_woken_alone() {
+        if self.attempt == 0 || self.history().is_woken_without_rivals() {
             server_us = server_us.map(|us| cx.distinct_us(us));
         }
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
-        let mut round = Round::new((owner, token), times, group, granting, cx.nodes.awaited);
+        let mut round = Round::new((owner, token), times, group, eligible, cx.nodes.awaited);
         round.rivalry = rivalry;
         if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
@@ -334,8 +336,8 @@ impl Acquisition {
         self.state = State::Acquiring(round);
         match release {
             None => {
-                let scriptless = self.ask_without_script(cx, asked);
-                self.ask(cx, asked.difference(scriptless), false);
+                let with_set = self.ask_without_script(cx, asked);
+                self.ask(cx, asked.difference(with_set), false);
             }
             Some(release) => {
                 let handed_over = self.hand_over(cx, release, asked);
@@ -347,10 +349,10 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// Sends `handover.lua` to the `asked` nodes that still need the release, and returns them. That script handles only one key
-    /// and ignores fair queues. So with several keys, a `successor`, or a single try with fair queues, this sends only the
-    /// release and returns no nodes; the acquire follows. A waiter in a fair queue does use the script when it [keeps its
-    /// grants](super::split_vote): it then hands the key to its own next round.
+    /// Releases and acquires in one step (`handover.lua`) on the `asked` nodes that still need the release, and returns them. The
+    /// script handles one key and ignores fair queues. So this sends only the release and returns no nodes if there are several
+    /// keys, or if the fair queue must decide (a `successor`, or a single try). The caller then sends the acquire. A fair waiter
+    /// that passes the key to its own next round can use the script.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -406,12 +408,13 @@ impl Acquisition {
 
     /// Asks nodes without a script if that is possible, and returns these nodes.
     ///
-    /// Without a script, two clients might outbid each other without end. So only a lock that expects no rivals asks that way: in
-    /// its first round, or after a message. If it loses after a message, it expects a rival.
+    /// With `SET` and `ZADD`, two clients could raise the counter above each other's token again and again. So a lock uses them
+    /// only if it expects no rivals: in its first round, or when the message of a release has woken it. If it loses after such a
+    /// message, it expects rivals.
     fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
         let ttl = self.request.ttl;
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
-        let expects_no_rivals = is_first || self.history().is_woken_alone();
+        let expects_no_rivals = is_first || self.history().is_woken_without_rivals();
         let State::Acquiring(round) = &mut self.state else {
             return NodeSet::EMPTY;
         };
@@ -425,7 +428,7 @@ impl Acquisition {
         let to = cx
             .nodes
             .without_script(cx.now, cx.config.max_ttl, asked, claim.token);
-        round.scriptless = to;
+        round.asked_with_set = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
         let command = |to, instruction| {
             Command::new(
@@ -454,10 +457,10 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // `SET` has found another owner, but our `ZADD` may still succeed. If the `ZADD` reply arrives after the round has
-            // ended, it looks like a grant, and `former_holder` would wrongly conclude that the holder's key was deleted. To
-            // prevent that, make `former_holder` forget this node.
-            self.expect_no_release(node.into());
+            // If a node grants the lock without a message of a release, the holder's key was probably deleted by hand; see
+            // `deleted_key`. Here `SET` has failed, but a late success of `ZADD` would look like such a grant. So stop watching
+            // this node.
+            self.forget_holder_on(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
         let answer = match answer {
@@ -465,21 +468,21 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // A node leaves `scriptless` when it permanently refuses a `TIME`, even that of another lock. Then this success does
+            // A node leaves `supports_set` when it permanently refuses a `TIME`, even that of another lock. Then this success does
             // not count, and we ask the node by script.
-            Ok(is_done) => !is_done || !cx.nodes.scriptless.contains(node),
+            Ok(is_done) => !is_done || !cx.nodes.supports_set.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
         if let State::Acquiring(round) = &mut self.state
             && self.attempt == attempt
         {
-            if round.asked_again.union(round.failed).contains(node) {
+            if round.asked_twice.union(round.failed).contains(node) {
                 return Next::Stay;
             }
             if is_unsent {
                 round.not_sent.insert(node);
             } else if has_failed {
-                round.asked_again.insert(node);
+                round.asked_twice.insert(node);
                 self.ask(cx, node.into(), false);
                 return Next::Stay;
             }
@@ -729,7 +732,7 @@ impl Acquisition {
         // keeps the grants, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
         if let State::Acquiring(round) = &mut self.state {
-            round.rivalry.ask_again_at(at.min(half));
+            round.rivalry.next_round_at(at.min(half));
         }
         Next::Stay
     }
@@ -738,10 +741,10 @@ impl Acquisition {
     fn lose_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let reason = self.failure(cx, &round);
         let adoption = self.adoption();
-        let is_adopted = matches!(reason, AcquireFailure::Contended { .. })
+        let is_adopted_by_other = matches!(reason, AcquireFailure::Contended { .. })
             && !round.needs_higher_token()
             && adoption.is_some_and(|it| it.has_no_chance(cx, self.history(), &round));
-        self.release_round(cx, &round, is_adopted);
+        self.release_round(cx, &round, is_adopted_by_other);
         let wait = self.request.wait;
         let history = self.history_mut();
         if history.prepare_immediate_retry(cx, &round) {
@@ -755,7 +758,7 @@ impl Acquisition {
         }
         history.immediate_retries = 0;
         history.counters.on_pause();
-        let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted;
+        let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted_by_other;
         if is_last || reason == AcquireFailure::Rejected {
             return self.fail(cx, &round, reason);
         }
@@ -768,7 +771,7 @@ impl Acquisition {
         // If no node is contended, no message of a release will come. So pause: an immediate round would fail in the same way,
         // again and again.
         let can_wait_for_message = !round.contended.is_empty() && adoption.is_none();
-        if !can_wait_for_message || self.could_win_without(cx, round.held_on()) {
+        if !can_wait_for_message || self.could_win_without(cx, round.blocked_on()) {
             self.back_off(cx, reason)
         } else {
             Next::Subscribe(reason)
@@ -782,7 +785,7 @@ impl Acquisition {
         if !is_past_deadline && cx.now < round.ends {
             if round.rivalry.asks_again(cx.now) {
                 let round = *round;
-                return self.ask_again(cx, round);
+                return self.start_next_round(cx, round);
             }
             // nodes without an answer are stragglers
             cx.nodes.stragglers = cx.nodes.stragglers.union(round.pending());
@@ -795,9 +798,9 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // Choose the round that the error describes. If this round is younger than `stall_after`, it may have few answers, so
-        // report the previous round. If there is none, report this one. Its silent nodes then count as failed only if it has
-        // lasted at least twice `round_took`, and at least as long as the request waited before the round began.
+        // Normally the error describes this round, and nodes that have not answered count as failed. A round that is younger than
+        // `stall_after` may have few answers, so describe the previous round instead. If there is none, describe this one, but
+        // blame no silent node if it `was_short`.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -813,7 +816,7 @@ impl Acquisition {
     /// If the round keeps its grants, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
         if round.rivalry.keeps_grants() && round.is_freed(cx.nodes.stragglers_at(cx.now)) {
-            self.ask_again(cx, round)
+            self.start_next_round(cx, round)
         } else {
             Next::Stay
         }
@@ -821,7 +824,7 @@ impl Acquisition {
 
     /// Starts a new round. With one key, a handover keeps the nodes that have granted this one. Several keys are released and
     /// taken again. The token is new, because the counters of the other nodes may have passed the old one.
-    fn ask_again(&mut self, cx: &mut Context, mut round: Round) -> Next {
+    fn start_next_round(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
         };
@@ -844,11 +847,11 @@ impl Acquisition {
         self.enter_round(cx, ends, rivalry, Some(release))
     }
 
-    /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted`), deletes our keys instead of
-    /// giving them back to the detached owner.
-    fn release_round(&self, cx: &mut Context, round: &Round, is_adopted: bool) {
+    /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted_by_other`), deletes our keys
+    /// instead of giving them back to the detached owner.
+    fn release_round(&self, cx: &mut Context, round: &Round, is_adopted_by_other: bool) {
         if let Some(mut release) = self.release_of(cx, round) {
-            release.next_owner = release.next_owner.filter(|_| !is_adopted);
+            release.next_owner = release.next_owner.filter(|_| !is_adopted_by_other);
             cx.start_release(release);
         }
     }
@@ -860,7 +863,7 @@ impl Acquisition {
         let (keys_end, needed) = (cx.keys_end(self.request.ttl), round.group.needed);
         let keys = self.request.keys.clone();
         let mut release = PendingRelease::new(keys, round.owner, asked, needed, keys_end, window);
-        release.held = round.granted;
+        release.confirmed = round.granted;
         release.queue = self.places.map(|it| {
             Box::new(FairQueue {
                 waiter: None,
@@ -900,7 +903,7 @@ impl Acquisition {
     /// soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
-        let grants = cx.nodes.granting.contains(node);
+        let grants = cx.nodes.eligible.contains(node);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
                 self.on_voter_change(cx, node)
@@ -918,9 +921,9 @@ impl Acquisition {
                 }
                 Next::Stay
             }
-            State::BackingOff(plan) if grants && !plan.held_on.is_empty() => {
-                let held_on = plan.held_on;
-                self.on_voter_back(cx, held_on);
+            State::BackingOff(plan) if grants && !plan.blocked_on.is_empty() => {
+                let blocked_on = plan.blocked_on;
+                self.on_voter_back(cx, blocked_on);
                 Next::Stay
             }
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
@@ -939,11 +942,11 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // `follow_nodes` asks a new node only if the `trusted` nodes are a quorum, so that the client can compare its clock with
-        // theirs. Nodes that have stalled since we asked them count too, because they are still connected.
+        // Ask a new node only if a quorum is connected and trusted, so that the node's clock has been compared with others. Nodes
+        // that have stalled since we asked them still count towards that quorum.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
-        let trusted = cx.nodes.granting.union(stalled.collect());
+        let trusted = cx.nodes.eligible.union(stalled.collect());
         let history = self.history.as_ref();
         let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
         let declined = refusers.intersection(round.failed).difference(node.into());
@@ -956,7 +959,7 @@ impl Acquisition {
                 self.decide(cx)
             };
         }
-        if before.asked.union(before.asked_again).is_empty() {
+        if before.asked.union(before.asked_twice).is_empty() {
             // no node has the token yet, and by now the clocks are known
             let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
             let seen = history.and_then(|it| it.counters.highest());
@@ -977,7 +980,7 @@ fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
 /// Whether a round stays pending although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
 /// still connecting may show that these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
-    let (group, others) = (round.group, cx.nodes.granting.union(round.awaited));
+    let (group, others) = (round.group, cx.nodes.eligible.union(round.awaited));
     !round.awaited.intersection(cx.nodes.awaited).is_empty()
         && !group.suffices_with(others)
         && group.suffices_with(others.union(cx.nodes.with_suspect_clocks()))
@@ -988,10 +991,10 @@ impl Acquisition {
     /// The slots of a cluster have moved. A pending round asks the new node of the slot, unless it was redirected. A lock that
     /// lacked a quorum tries again if the new node votes.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) -> Next {
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
         match &mut self.state {
             State::Acquiring(round) if !round.redirects.any() && round.group != group => {
-                let to = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
+                let to = round.retarget(group, cx.nodes.eligible, cx.nodes.awaited);
                 self.ask(cx, to, false);
                 return self.decide(cx);
             }
@@ -1003,7 +1006,7 @@ impl Acquisition {
                 cx.waiting_rounds.regroup(self.id.index(), group);
             }
             State::BackingOff(plan) if plan.no_quorum => {
-                if !group.voters.intersection(cx.nodes.granting).is_empty() {
+                if !group.voters.intersection(cx.nodes.eligible).is_empty() {
                     plan.at = cx.now;
                 }
             }
@@ -1028,13 +1031,13 @@ impl Acquisition {
             return None;
         }
         round.asked.remove(node);
-        if round.asked_again.contains(node) {
+        if round.asked_twice.contains(node) {
             // an earlier command may have set our key, and that key moves with its slot
-            round.asked_again.insert(to.node);
+            round.asked_twice.insert(to.node);
         }
         let mut group = round.group;
         group.voters = to.node.into();
-        let fresh = round.retarget(group, cx.nodes.granting, cx.nodes.awaited);
+        let fresh = round.retarget(group, cx.nodes.eligible, cx.nodes.awaited);
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
     }

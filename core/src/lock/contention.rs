@@ -34,7 +34,7 @@ impl Contention {
     }
 
     /// Whether a message has woken the waiter, and probably no other one.
-    pub(crate) const fn is_woken_alone(self) -> bool {
+    pub(crate) const fn is_woken_without_rivals(self) -> bool {
         self.woken && self.rivals == 0
     }
 

@@ -113,9 +113,9 @@ impl Context {
         self.owner(self.owners)
     }
 
-    /// Returns the servers' time from which a round without a script makes its token: `us`, or the last result plus 1 if that
-    /// result is less than 4 ms ahead of `us`. So locks that start together get different tokens. They share one `ZADD`. If two
-    /// of them had the same counter and token, it would raise too few counters, and all its locks would have to ask again.
+    /// Returns the servers' time `us`, moved ahead by up to 4 ms so that locks which start together get different tokens. Such
+    /// locks may share one `ZADD`. If two had the same counter and token, the second would not raise the counter, and all locks
+    /// of that `ZADD` would have to ask again.
     pub(crate) fn distinct_us(&mut self, us: u64) -> u64 {
         let is_taken = (us..us.saturating_add(LONGEST_SPREAD_US)).contains(&self.last_us);
         self.last_us = if is_taken { self.last_us + 1 } else { us };
@@ -189,9 +189,9 @@ impl Context {
         }
     }
 
-    /// A quarter of [`Limits::in_flight`](crate::Limits). A new round waits while this many commands are unsent, unless it
-    /// follows a handover or keeps its grants. A node is busy if about this many are unanswered. So unsent and unanswered
-    /// commands together reach about half of `in_flight`, which is all that acquires may use.
+    /// Acquires may use half of [`Limits::in_flight`](crate::Limits): a quarter for unsent commands, and about a quarter for
+    /// unanswered ones. Returns that quarter. A new round waits while this many commands are unsent, unless it follows a handover
+    /// or keeps its grants.
     pub(crate) fn max_unsent(&self) -> usize {
         self.config.limits.in_flight / 4
     }
@@ -213,16 +213,16 @@ impl Context {
     /// waits for nodes that are connecting. At most [`max_unsent`](Self::max_unsent) rounds wait like that, because a new
     /// connection gets all their commands at once.
     pub(crate) fn capacity(&self) -> impl Fn(Group) -> bool + use<> {
-        let (granting, busy) = (self.nodes.granting, self.busy);
+        let (eligible, busy) = (self.nodes.eligible, self.busy);
         let may_send = self.commands.len() < self.max_unsent();
         let counted = if self.rounds_before_connect < self.max_unsent() {
-            granting
+            eligible
         } else {
-            granting.union(self.nodes.awaited)
+            eligible.union(self.nodes.awaited)
         };
         move |group| {
             may_send
-                && (group.suffices_with(granting.difference(busy)) || !group.suffices_with(counted))
+                && (group.suffices_with(eligible.difference(busy)) || !group.suffices_with(counted))
         }
     }
 
@@ -247,10 +247,10 @@ impl Context {
         }
     }
 
-    /// Whether too few voters of these keys are `granting` at present.
+    /// Whether too few voters of these keys are `eligible` at present.
     pub(crate) fn lacks_quorum(&self, keys: &Keys) -> bool {
-        let group = self.group(keys, self.nodes.granting);
-        !group.suffices_with(self.nodes.granting)
+        let group = self.group(keys, self.nodes.eligible);
+        !group.suffices_with(self.nodes.eligible)
     }
 
     /// The validity of a lease that was requested at `started`; `None` if it has ended.

@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FormerHolder {
     /// Nodes where another owner had the key. They would have reported its release.
-    held_on: Vec<Sighting>,
+    blocked_on: Vec<Sighting>,
     /// Nodes that have granted the lock without such a report.
     deleted_on: NodeSet,
     /// The former holder has noticed the loss by then.
@@ -44,7 +44,7 @@ struct Sighting {
 
 impl FormerHolder {
     pub(crate) const NONE: Self = Self {
-        held_on: Vec::new(),
+        blocked_on: Vec::new(),
         deleted_on: NodeSet::EMPTY,
         notices_by: Instant::ORIGIN,
     };
@@ -58,7 +58,7 @@ impl FormerHolder {
         };
         let earlier = self.sighting(node).filter(is_same);
         self.forget(node.into());
-        self.held_on.push(Sighting {
+        self.blocked_on.push(Sighting {
             node,
             at: now,
             attempt,
@@ -70,18 +70,18 @@ impl FormerHolder {
 
     /// The holder's lease is at least this long. `None` if no holder is known.
     pub(crate) fn lease(&self) -> Option<Duration> {
-        self.held_on.iter().map(|it| it.first_left).min()
+        self.blocked_on.iter().map(|it| it.first_left).min()
     }
 
     fn sighting(&self, node: NodeId) -> Option<Sighting> {
-        self.held_on.iter().find(|it| it.node == node).copied()
+        self.blocked_on.iter().find(|it| it.node == node).copied()
     }
 
     /// Stops expecting a message from these nodes: they have reported a release, or may have missed one.
     ///
     /// The nodes stay in `deleted_on`, because the message may be about our own release of a lost round.
     pub(crate) fn forget(&mut self, nodes: NodeSet) {
-        self.held_on.retain(|it| !nodes.contains(it.node));
+        self.blocked_on.retain(|it| !nodes.contains(it.node));
     }
 
     /// A node has granted the lock, in a round that may still be lost.

@@ -67,19 +67,19 @@ impl Acquisition {
     }
 
     /// How long it takes until a quorum of the `available` nodes is free, if no owner renews or releases its key on the nodes
-    /// `held_on`. `None` if a quorum is free already, or will never be.
+    /// `blocked_on`. `None` if a quorum is free already, or will never be.
     pub(super) fn quorum_free_in(
         &self,
         cx: &Context,
         group: Group,
         available: NodeSet,
-        held_on: NodeSet,
+        blocked_on: NodeSet,
     ) -> Option<Duration> {
         let refusals = self.history().refusals.iter();
-        let refusals = refusals.filter(|refusal| held_on.contains(refusal.node));
+        let refusals = refusals.filter(|refusal| blocked_on.contains(refusal.node));
         let ends = refusals.filter_map(|refusal| refusal.problem.refuses_until(refusal.at));
         let mut leases: Vec<Instant> = ends.collect();
-        let free = available.difference(held_on).len();
+        let free = available.difference(blocked_on).len();
         quorum_free_at(free, group.needed, &mut leases).map(|at| at.duration_since(cx.now))
     }
 
@@ -131,8 +131,8 @@ impl Acquisition {
             State::BackingOff(_) if self.retry_waits_for_capacity() => None,
             State::BackingOff(_) | State::Queued(_) => self.history().last_round,
         };
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let has_quorum = group.suffices_with(cx.nodes.granting);
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
+        let has_quorum = group.suffices_with(cx.nodes.eligible);
         if let Some(round) = round {
             let reason = self.failure(cx, &round);
             // a pending round still waits for nodes that have stalled, so it does not show the outage
@@ -143,7 +143,7 @@ impl Acquisition {
         let busy = if !has_quorum {
             NodeSet::EMPTY
         } else if self.waits_for_capacity()
-            && group.suffices_with(cx.nodes.granting.difference(cx.busy))
+            && group.suffices_with(cx.nodes.eligible.difference(cx.busy))
         {
             // there is capacity now, but it came too late for a round
             group.voters

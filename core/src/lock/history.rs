@@ -56,7 +56,7 @@ impl History {
 
     /// Keeps a round that another one will follow, and why nodes could not vote in it.
     pub(super) fn note_round(&mut self, cx: &Context, round: Round) {
-        if !round.held_on().is_empty() {
+        if !round.blocked_on().is_empty() {
             self.blocked_since.get_or_insert(round.started);
         }
         self.last_round = Some(round);
@@ -70,8 +70,8 @@ impl History {
     }
 
     /// Whether a message has started this round, and has probably woken no other client.
-    pub(super) const fn is_woken_alone(&self) -> bool {
-        self.contention.is_woken_alone() && self.immediate_retries == 0
+    pub(super) const fn is_woken_without_rivals(&self) -> bool {
+        self.contention.is_woken_without_rivals() && self.immediate_retries == 0
     }
 
     /// Whether a lost round is worth an immediate retry, because no other owner was in the way. If its token was too high, this
@@ -90,19 +90,19 @@ impl History {
     fn has_lacked_capacity(&self, cx: &Context, round: &Round) -> bool {
         let is_overloaded = |it: &LastRefusal| it.problem == Problem::Overloaded;
         let overloaded = self.refusers(round, is_overloaded).union(cx.busy);
-        let with_capacity = cx.nodes.granting.difference(overloaded);
+        let with_capacity = cx.nodes.eligible.difference(overloaded);
         let willing = with_capacity.difference(self.refusers(round, |_| true));
         // If the nodes with capacity are a quorum, the retry would start at once. It would lose again if it needs a node that has
         // just refused.
         let is_in_vain =
             round.group.suffices_with(with_capacity) && !round.group.suffices_with(willing);
-        round.held_on().is_empty() && self.is_lost_only_by(round, is_overloaded) && !is_in_vain
+        round.blocked_on().is_empty() && self.is_lost_only_by(round, is_overloaded) && !is_in_vain
     }
 
     /// Whether a lost round could have won without its refusals of this kind.
     fn is_lost_only_by(&self, round: &Round, is_kind: impl Fn(&LastRefusal) -> bool) -> bool {
         let nodes = self.refusers(round, is_kind);
-        let others = round.held_on().union(round.failed).difference(nodes);
+        let others = round.blocked_on().union(round.failed).difference(nodes);
         !nodes.is_empty() && round.group.suffices_without(others)
     }
 
@@ -138,7 +138,7 @@ impl History {
     /// `ZADD`s fail. Each failure could then cause several new ones, without end.
     fn has_met_own_token(&self) -> bool {
         self.last_round.as_ref().is_some_and(|round| {
-            !round.scriptless.is_empty()
+            !round.asked_with_set.is_empty()
                 && round.token.map(FencingToken::get) == self.counters.highest()
         })
     }

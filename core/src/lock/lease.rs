@@ -70,7 +70,7 @@ struct Upkeep {
     /// Nodes that certainly do not have our key, because they were never asked or have said so.
     missing: NodeSet,
     /// Nodes that were asked by script after a `SET` or `ZADD` had failed. They may have taken the lock the first time.
-    asked_again: NodeSet,
+    asked_twice: NodeSet,
     /// The last renewal, unless all nodes have confirmed it.
     renewal: Option<Renewal>,
     /// Nodes that have not answered the last renewal yet.
@@ -93,7 +93,7 @@ impl Upkeep {
     const EMPTY: Self = Self {
         places: None,
         missing: NodeSet::EMPTY,
-        asked_again: NodeSet::EMPTY,
+        asked_twice: NodeSet::EMPTY,
         renewal: None,
         renewing: NodeSet::EMPTY,
         renew_again: false,
@@ -265,17 +265,17 @@ impl Lease {
             upkeep: BoxedUpkeep(None),
         };
         let missing = round.group.voters.difference(may_hold);
-        if places.is_some() || !missing.union(round.asked_again).is_empty() {
+        if places.is_some() || !missing.union(round.asked_twice).is_empty() {
             lease.upkeep.places = places;
             lease.upkeep.missing = missing;
-            lease.upkeep.asked_again = round.asked_again;
+            lease.upkeep.asked_twice = round.asked_twice;
         }
         if let Some(detached) = request.adopts {
             adoption::delete_detached_keys(cx, round, request.keys.clone(), detached.owner);
             lease.upkeep.detached = Some(Box::new(detached.owner));
         }
         // a node that was in quarantine, or has refused the token, may accept a repair
-        let busy = cx.busy.intersection(cx.nodes.granting);
+        let busy = cx.busy.intersection(cx.nodes.eligible);
         let repairable = cx.nodes.responsive.difference(busy);
         if !round.contended.is_empty() || !missing.intersection(repairable).is_empty() {
             lease.renew_early(cx);
@@ -326,7 +326,7 @@ impl Lease {
         let answer = match answer {
             RoundAnswer::Script(answer) => answer,
             // a script is on its way to this node, and only its answer counts
-            _ if self.upkeep.asked_again.contains(node) => return,
+            _ if self.upkeep.asked_twice.contains(node) => return,
             // `SET` may have been sent all the same
             RoundAnswer::RaiseCounter(Err(CommandError::NotSent(_))) => return,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
@@ -349,7 +349,7 @@ impl Lease {
                     Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_))
                 );
                 // if the node was asked again, `SET` may have taken the lock before the script was refused
-                if is_taken || !self.upkeep.asked_again.contains(node) {
+                if is_taken || !self.upkeep.asked_twice.contains(node) {
                     self.may_hold.remove(node);
                     // in a cluster, the slot may come back to this node, and bring the key along
                     if !cx.topology.is_cluster() {
@@ -383,7 +383,7 @@ impl Lease {
             self.keys_end,
             self.window,
         );
-        release.held = self.confirmed;
+        release.confirmed = self.confirmed;
         release.report_to = report_by.map(|report_by| ReportTo {
             lock: LockId(self.id),
             user_data: self.user_data,
@@ -403,8 +403,8 @@ impl Lease {
             let mark = NextOwner::mark(cx.now, until, replicated_on);
             release.mark_done(cx.now, group.voters, left_out, mark, self.validity.until);
         } else if let Some(mut places) = self.upkeep.places {
-            // this release removes the waiter from the fair queues of the `may_hold` nodes, so `places` keeps only the other
-            // nodes; a mark would not remove it
+            // A release, unlike a mark, also gives up our place in the fair queues of the `may_hold` nodes. Keep only the places
+            // that still need a release of their own.
             places.nodes = places.nodes.difference(self.may_hold);
             self.upkeep.places = Some(places);
         }
@@ -603,7 +603,7 @@ impl Lease {
             |it: &mut Renewal| it.outcome == Decision::Won && it.renewed == it.group.voters;
         if self.upkeep.renewal.take_if(is_confirmed).is_some() {
             // nodes answer in order, so they have answered the acquire
-            self.upkeep.asked_again = NodeSet::EMPTY;
+            self.upkeep.asked_twice = NodeSet::EMPTY;
         }
         if self.is_held && self.upkeep.renew_again && self.pending_renewal().is_none() {
             self.renew(cx);
@@ -807,8 +807,8 @@ impl Lease {
         }
     }
 
-    /// The slots of a cluster have moved. Asks the new node of the slot at once if the lease waits for the old one: for its capacity,
-    /// or for its answer while it is silent. A node that answers names the new one itself.
+    /// The slots of a cluster have moved. Renews at once on the new node of the slot if the renewal is stuck on the old one,
+    /// because that node has no capacity, is stalled or is down. An old node that still answers will redirect us anyway.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) {
         let group = cx.group(&self.keys, cx.nodes.connected);
         let is_stuck = |it: Renewal| {

@@ -49,7 +49,7 @@ pub(crate) struct PendingRelease {
     /// The nodes that the release is for: those that may have our key, or all voters for a mark.
     pub(crate) targets: NodeSet,
     /// Nodes that certainly had our key.
-    pub(crate) held: NodeSet,
+    pub(crate) confirmed: NodeSet,
     /// Nodes that were sent the release, and have not answered.
     pub(crate) pending: NodeSet,
     /// Nodes that get the release as soon as they are connected.
@@ -113,7 +113,7 @@ impl PendingRelease {
             queue: None,
             successor: None,
             targets,
-            held: NodeSet::EMPTY,
+            confirmed: NodeSet::EMPTY,
             pending: NodeSet::EMPTY,
             unsent: targets,
             retrying: NodeSet::EMPTY,
@@ -225,9 +225,9 @@ impl PendingRelease {
             }
         }
         self.count(node, reply);
-        // A broken connection may have left an acquire in the buffers of the server, which may run after this release, until its
-        // deadline. We know when the release was sent, but not when the node has executed it. A node needs no repeat if its mark
-        // outlasts that deadline.
+        // An acquire from a broken connection may still run after this release and set our key, until the deadline of that
+        // acquire. So if we have sent the release before that deadline, send it again then. That is not needed if the node has a
+        // mark that lasts beyond the deadline.
         let is_marked = |next: &NextOwner| next.marks_until(node, self.window.until);
         if self.may_overtake.contains(node)
             && nodes.may_execute_stale(node, self.window.from)
@@ -303,7 +303,7 @@ impl PendingRelease {
                     self.pause(node, now);
                 }
                 // the node will never execute the release, so the key stays until it expires
-                ErrorKind::Permanent if self.held.contains(node) => {
+                ErrorKind::Permanent if self.confirmed.contains(node) => {
                     nodes.note_unconfirmed(node, self.keys_end);
                 }
                 ErrorKind::Permanent => {}
@@ -317,7 +317,7 @@ impl PendingRelease {
     fn is_outdated_on(&self, now: Instant, nodes: &Nodes, node: NodeId) -> bool {
         let has_deadline = nodes.clock_for_deadlines(node).is_some();
         let is_over = self.latest_end() <= now;
-        has_deadline && is_over && !self.held.contains(node) && self.next_owner.is_none()
+        has_deadline && is_over && !self.confirmed.contains(node) && self.next_owner.is_none()
     }
 
     /// When a key ends that a node has set at the deadline of the acquire.
@@ -404,7 +404,7 @@ impl PendingRelease {
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {
-            self.retrying = self.retrying.intersection(self.held);
+            self.retrying = self.retrying.intersection(self.confirmed);
         }
         for node in doubtful.difference(self.outstanding()) {
             nodes.note_unconfirmed(node, self.latest_end());
@@ -459,8 +459,8 @@ impl PendingRelease {
             (self.unsent, self.retrying) = (nodes, NodeSet::EMPTY);
             self.retry_at = Instant::NEVER;
         }
-        if !self.held.is_empty() {
-            self.held = nodes;
+        if !self.confirmed.is_empty() {
+            self.confirmed = nodes;
         }
         if !self.in_doubt.is_empty() {
             self.in_doubt = nodes;
@@ -694,13 +694,13 @@ mod tests {
         );
         for known in [NodeSet::EMPTY, before] {
             let mut release = release(1, false);
-            release.held = known;
+            release.confirmed = known;
             release.in_doubt = known;
             let mark = NextOwner::mark(Instant::ORIGIN, Instant::NEVER, known);
             release.next_owner = Some(Box::new(mark));
             release.retarget(after);
             let expected = if known.is_empty() { known } else { after };
-            assert_eq!((release.held, release.in_doubt), (expected, expected));
+            assert_eq!((release.confirmed, release.in_doubt), (expected, expected));
             let mark = release.next_owner.unwrap();
             assert_eq!(mark.unconfirmed(Instant::ORIGIN, NodeSet::EMPTY), expected);
             assert_eq!((release.targets, release.unsent), (after, after));

@@ -41,12 +41,12 @@ pub(crate) struct Round {
     /// Nodes that answered while they were not voters of this round. If they become voters, they are asked again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
-    pub(crate) scriptless: NodeSet,
-    /// Those of the `scriptless` nodes that were not sent the `SET` after all. They stay in `asked`, because they may have got
+    pub(crate) asked_with_set: NodeSet,
+    /// Those of the `asked_with_set` nodes that were not sent the `SET` after all. They stay in `asked`, because they may have got
     /// the `ZADD`: if they were asked again, its reply would count as a grant.
     pub(crate) not_sent: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
-    pub(crate) asked_again: NodeSet,
+    pub(crate) asked_twice: NodeSet,
     /// Nodes that were sent the text of the script after `NOSCRIPT`.
     pub(crate) sent_eval: NodeSet,
     /// The fencing token that the round proposes.
@@ -70,7 +70,7 @@ pub(crate) struct Rivalry {
     /// When nodes without an answer become stragglers.
     pub(crate) patience_ends: Instant,
     /// When the other nodes are asked again.
-    pub(crate) ask_again_at: Instant,
+    pub(crate) next_round_at: Instant,
 }
 
 impl Rivalry {
@@ -80,7 +80,7 @@ impl Rivalry {
             kept: 0,
             rival_nodes: NodeSet::EMPTY,
             patience_ends: Instant::NEVER,
-            ask_again_at: Instant::NEVER,
+            next_round_at: Instant::NEVER,
         }
     }
 }
@@ -121,7 +121,7 @@ impl Round {
         (owner, token): (Owner, Option<FencingToken>),
         (started, ends): (Instant, Instant),
         group: Group,
-        granting: NodeSet,
+        eligible: NodeSet,
         awaited: NodeSet,
     ) -> Self {
         let mut round = Self {
@@ -137,15 +137,15 @@ impl Round {
             token_too_low: NodeSet::EMPTY,
             freed: NodeSet::EMPTY,
             answered_early: NodeSet::EMPTY,
-            scriptless: NodeSet::EMPTY,
+            asked_with_set: NodeSet::EMPTY,
             not_sent: NodeSet::EMPTY,
-            asked_again: NodeSet::EMPTY,
+            asked_twice: NodeSet::EMPTY,
             sent_eval: NodeSet::EMPTY,
             token,
             ends,
             rivalry: Rivalry::of(started),
         };
-        round.follow_nodes(granting, awaited, NodeSet::EMPTY);
+        round.follow_nodes(eligible, awaited, NodeSet::EMPTY);
         round
     }
 
@@ -166,8 +166,9 @@ impl Round {
         }
     }
 
-    /// Sorts the nodes that are not asked yet, and returns those to ask now. These are the `granting` ones, if they are a quorum.
-    /// The round waits for those that are `awaited`. The others have failed, and so have those that have `declined`.
+    /// Returns the voters to ask now: those in `eligible` that were not asked yet and have not `declined`. Returns none while all
+    /// of `eligible` is less than a quorum. The round keeps waiting for them, and for the `awaited` voters. Other voters that
+    /// were not asked count as failed.
     ///
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.
@@ -175,18 +176,18 @@ impl Round {
     /// A node that may have our key is not asked again. It might execute a command from its broken connection after our release.
     pub(crate) const fn follow_nodes(
         &mut self,
-        granting: NodeSet,
+        eligible: NodeSet,
         awaited: NodeSet,
         declined: NodeSet,
     ) -> NodeSet {
         let unasked = self.group.voters.difference(self.asked.union(declined));
-        let usable = unasked.intersection(granting.union(awaited));
-        let mut fresh = unasked.intersection(granting);
-        if !fresh.is_empty() && !self.group.suffices_with(granting) {
+        let usable = unasked.intersection(eligible.union(awaited));
+        let mut fresh = unasked.intersection(eligible);
+        if !fresh.is_empty() && !self.group.suffices_with(eligible) {
             fresh = NodeSet::EMPTY;
             // a node that has granted but no longer votes counts as failed, so that the error names it
-            self.failed = self.failed.union(self.granted.difference(granting));
-            self.granted = self.granted.intersection(granting);
+            self.failed = self.failed.union(self.granted.difference(eligible));
+            self.granted = self.granted.intersection(eligible);
         }
         self.asked = self.asked.union(fresh);
         self.awaited = usable.difference(fresh);
@@ -198,19 +199,19 @@ impl Round {
     pub(crate) const fn retarget(
         &mut self,
         group: Group,
-        granting: NodeSet,
+        eligible: NodeSet,
         awaited: NodeSet,
     ) -> NodeSet {
         let pending = self.asked.difference(self.answered_early);
-        let fresh = group.voters.intersection(granting).difference(pending);
-        self.asked_again = self
-            .asked_again
+        let fresh = group.voters.intersection(eligible).difference(pending);
+        self.asked_twice = self
+            .asked_twice
             .union(self.answered_early.intersection(fresh));
         self.answered_early = self.answered_early.difference(fresh);
         self.group = group;
         self.asked = self.asked.union(fresh);
         self.awaited = group.voters.intersection(awaited);
-        self.failed = group.voters.difference(granting).difference(awaited);
+        self.failed = group.voters.difference(eligible).difference(awaited);
         fresh
     }
 
@@ -226,7 +227,7 @@ impl Round {
         self.awaited.remove(node);
         match vote {
             // no `SET` or earlier script can have left our key there
-            Vote::Declined if !self.scriptless.union(self.asked_again).contains(node) => {
+            Vote::Declined if !self.asked_with_set.union(self.asked_twice).contains(node) => {
                 self.asked.remove(node);
                 self.failed.insert(node)
             }
@@ -265,19 +266,20 @@ impl Round {
     }
 
     /// Nodes where another owner seems to have the key.
-    pub(crate) const fn held_on(&self) -> NodeSet {
+    pub(crate) const fn blocked_on(&self) -> NodeSet {
         self.contended
             .difference(self.token_too_low)
             .difference(self.freed)
     }
 
-    /// The nodes that have our key or may still get it: the asked nodes, without those that are contended or never got our `SET`.
-    /// A contended node stays in the set if we asked it twice, because the first command may have set our key. Exception: if the
-    /// script found another owner after our `SET`, our key is not there.
+    /// The nodes that have our key or may still get it. These are the asked nodes, except:
+    /// * nodes to which our `SET` was never sent;
+    /// * contended nodes that were asked only once (with two commands, the first may have set our key);
+    /// * nodes that were asked with `SET`, and where the script then found another owner.
     pub(crate) const fn may_hold(&self) -> NodeSet {
-        let has_other_owner = self.scriptless.difference(self.token_too_low);
-        let taken = self.asked_again.difference(has_other_owner);
-        let without = self.contended.difference(taken).union(self.not_sent);
+        let has_other_owner = self.asked_with_set.difference(self.token_too_low);
+        let may_be_ours = self.asked_twice.difference(has_other_owner);
+        let without = self.contended.difference(may_be_ours).union(self.not_sent);
         self.asked.difference(without)
     }
 

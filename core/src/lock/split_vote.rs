@@ -1,10 +1,10 @@
 //! Split votes: several clients want a lock at the same time, and none of them gets enough nodes.
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
-//! wins the tie-break; it skips *stragglers* (nodes that are still silent well after the others have answered), and nodes whose
-//! key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps its grants*: it leaves its key on the nodes that have
-//! granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits. So one client goes on,
-//! usually without waiting for a slow or silent node; [`nodes_to_skip`] has the exceptions.
+//! wins the tie-break. Two kinds of node do not count for this: *stragglers*, which are still silent well after the others have
+//! answered, and nodes whose key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps its grants*: it leaves its key
+//! on the nodes that have granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits.
+//! So one client goes on, usually without waiting for a slow or silent node; [`nodes_to_skip`] has the exceptions.
 //!
 //! This only affects progress. It never grants a lock: only a quorum does.
 
@@ -65,21 +65,21 @@ impl Rivalry {
     }
 
     /// Keeps the grants of the round, and asks the other nodes again at this time.
-    pub(crate) fn ask_again_at(&mut self, at: Instant) {
+    pub(crate) fn next_round_at(&mut self, at: Instant) {
         if !self.keeps_grants() {
-            self.ask_again_at = at;
+            self.next_round_at = at;
             self.patience_ends = Instant::NEVER;
         }
     }
 
     /// Whether the round keeps its grants until it asks again.
     pub(crate) fn keeps_grants(&self) -> bool {
-        self.ask_again_at != Instant::NEVER
+        self.next_round_at != Instant::NEVER
     }
 
     /// Whether it is time to ask the nodes again.
     pub(crate) fn asks_again(&self, now: Instant) -> bool {
-        self.ask_again_at <= now
+        self.next_round_at <= now
     }
 
     /// The pause before the next round: as long as the answers took, and longer each time, up to `longest`.
@@ -97,7 +97,7 @@ impl Round {
 
     /// Whether a node may have become free since we asked it, and a quorum is free now. The `absent` nodes do not count as free.
     pub(super) fn is_freed(&self, absent: NodeSet) -> bool {
-        !self.freed.is_empty() && self.group.suffices_without(self.held_on().union(absent))
+        !self.freed.is_empty() && self.group.suffices_without(self.blocked_on().union(absent))
     }
 
     /// Waits for more answers, up to a few times as long as the first ones took.
@@ -111,7 +111,7 @@ impl Round {
     /// Keeps the grants. Asks the other nodes again when the rivals have had time to release their grants.
     pub(super) fn keep_grants(&mut self, now: Instant, longest: Duration) {
         let pause = self.rivalry.pause(self.took(now, longest), longest);
-        self.rivalry.ask_again_at(now + pause);
+        self.rivalry.next_round_at(now + pause);
     }
 
     /// How long the answers took, at most `longest`: the round may have begun long before its nodes were connected.
@@ -125,9 +125,11 @@ pub(crate) fn next_step(round: &Round, skipped: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.contended.difference(round.token_too_low);
     let rivals = taken.intersection(round.rivalry.rival_nodes);
-    let held = taken.difference(rivals);
+    let non_rivals = taken.difference(rivals);
     let is_decided = match round.decision() {
-        Decision::Lost => rivals.is_empty() || !group.suffices_without(held.union(round.failed)),
+        Decision::Lost => {
+            rivals.is_empty() || !group.suffices_without(non_rivals.union(round.failed))
+        }
         Decision::Pending => false,
         Decision::Won => true,
     };
@@ -149,7 +151,7 @@ pub(crate) fn next_step(round: &Round, skipped: NodeSet) -> Option<SplitStep> {
     if can_win {
         return Some(SplitStep::Wait);
     }
-    if taken.is_empty() || !group.suffices_without(held.union(round.failed).union(silent)) {
+    if taken.is_empty() || !group.suffices_without(non_rivals.union(round.failed).union(silent)) {
         return Some(SplitStep::ReleaseGrants);
     }
     Some(match first {
@@ -225,7 +227,7 @@ fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
         Some(Problem::Held(left)) => left.is_none_or(|left| !young.contains(&left)),
         _ => false,
     };
-    !round.held_on().is_empty() && round.held_on().iter().all(is_old)
+    !round.blocked_on().is_empty() && round.blocked_on().iter().all(is_old)
 }
 
 #[cfg(test)]

@@ -35,8 +35,8 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 /// when the node that broke the tie reports a release.
 const DURING_SPLIT_VOTE: u32 = 100;
 
-/// If that node sends no message for this long, waiters go back to short pauses. The node may be unable to publish. Without this
-/// limit, the waiters would then take the long pause after each release, and the last holder would always win.
+/// How long waiters expect a message from the node that broke a tie. After that, [`DURING_SPLIT_VOTE`] no longer applies.
+/// Otherwise a node that can't publish would make them pause long after each release, and the last holder would always win.
 ///
 /// This is also the limit for the long pause.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
@@ -54,20 +54,20 @@ impl Acquisition {
         let Some(round) = self.history().last_round else {
             return Next::Stay;
         };
-        let held_on = round.held_on();
+        let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
         let mut at = if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)
         } else {
-            cx.now + self.pause(cx, held_on, reason)
+            cx.now + self.pause(cx, blocked_on, reason)
         };
-        let rival_goes_on = self.has_met_rival() && !held_on.is_empty();
+        let rival_goes_on = self.has_met_rival() && !blocked_on.is_empty();
         if self.waiter_id().is_none() && rival_goes_on && cx.round_took > SAME_TIME {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
         }
         let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
-        if is_next && self.could_win_without(cx, held_on) {
+        if is_next && self.could_win_without(cx, blocked_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
             at = cx.now;
         } else if is_next {
@@ -76,14 +76,14 @@ impl Acquisition {
         self.state = State::BackingOff(RetryPlan {
             at,
             no_quorum,
-            held_on,
+            blocked_on,
             is_next,
             no_capacity: false,
         });
         Next::Paused
     }
 
-    fn pause(&self, cx: &mut Context, held_on: NodeSet, reason: AcquireFailure) -> Duration {
+    fn pause(&self, cx: &mut Context, blocked_on: NodeSet, reason: AcquireFailure) -> Duration {
         let retry = cx.config.timing.retry;
         let mut pause = cx.random.jitter(retry.pause(self.attempt));
         if let AcquireFailure::Contended {
@@ -91,7 +91,7 @@ impl Acquisition {
         } = reason
         {
             let margin = expiry_margin(cx);
-            if self.can_rely_on_messages(cx, held_on) {
+            if self.can_rely_on_messages(cx, blocked_on) {
                 // the owner may have a shorter lease than we want
                 let (own, seen) = (
                     self.request.ttl.as_duration(),
@@ -101,7 +101,7 @@ impl Acquisition {
                 pause = cx.random.jitter(look_around(free_in, lease));
                 // `free_in` may be too long, because it does not count on nodes that the round did not wait for. `until_expiry`
                 // assumes that they are free. Use the shorter time.
-                if let Some(left) = self.until_expiry(cx, held_on) {
+                if let Some(left) = self.until_expiry(cx, blocked_on) {
                     pause = pause.min(left + margin);
                 }
             }
@@ -114,8 +114,8 @@ impl Acquisition {
         }
     }
 
-    /// A node has reported another owner or an earlier waiter after the round was lost. Perhaps the lock knows now how long to
-    /// wait.
+    /// A node has answered after the round was lost, and has another owner or an earlier waiter. Perhaps the lock knows now how
+    /// long to wait.
     pub(super) fn on_contended_after_round(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let last = self.history.as_mut().and_then(|it| it.last_round.as_mut());
         let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
@@ -124,12 +124,12 @@ impl Acquisition {
         if plan.no_capacity || last.freed.contains(node) {
             return Next::Stay;
         }
-        plan.held_on.insert(node);
+        plan.blocked_on.insert(node);
         // a round that did not wait for this node counts it as failed
         last.failed.remove(node);
         last.count(node, Vote::Contended);
         let (mut plan, last) = (*plan, *last);
-        let may_hold = last.may_hold().difference(plan.held_on);
+        let may_hold = last.may_hold().difference(plan.blocked_on);
         // nodes that have failed may still have the detached lock
         let is_outage = !last.group.suffices_without(last.failed);
         if let Some(adoption) = self.adoption()
@@ -140,9 +140,9 @@ impl Acquisition {
             let reason = self.failure(cx, &last);
             return self.fail(cx, &last, reason);
         }
-        if !plan.is_next && self.can_rely_on_messages(cx, plan.held_on) {
+        if !plan.is_next && self.can_rely_on_messages(cx, plan.blocked_on) {
             let reason = self.failure(cx, &last);
-            let at = cx.now + self.pause(cx, plan.held_on, reason);
+            let at = cx.now + self.pause(cx, plan.blocked_on, reason);
             // the places of a waiter expire meanwhile, so a slow node must not delay their renewal
             plan.at = if self.waiter_id().is_some() {
                 plan.at.min(at)
@@ -157,7 +157,7 @@ impl Acquisition {
 
     /// A node reports that the owner has released the lock there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
-        self.expect_no_release(node.into());
+        self.forget_holder_on(node.into());
         // a free key is of no use to an adoption
         if self.request.adopts.is_some()
             || self.waiter_id().is_some_and(|it| !it.is_named_by(message))
@@ -175,9 +175,9 @@ impl Acquisition {
                 // If the node has reported no other owner, this may be the message of our own release. In a cluster, the slot may
                 // have moved since.
                 let is_news = if cx.topology.is_cluster() {
-                    !core::mem::take(&mut plan.held_on).is_empty()
+                    !core::mem::take(&mut plan.blocked_on).is_empty()
                 } else {
-                    plan.held_on.remove(node)
+                    plan.blocked_on.remove(node)
                 };
                 if is_news {
                     return self.wake(cx);
@@ -189,7 +189,7 @@ impl Acquisition {
     }
 
     /// See [`FormerHolder::forget`](super::deleted_key::FormerHolder::forget).
-    pub(super) fn expect_no_release(&mut self, nodes: NodeSet) {
+    pub(super) fn forget_holder_on(&mut self, nodes: NodeSet) {
         if let Some(history) = &mut self.history {
             history.former_holder.forget(nodes);
         }
@@ -202,13 +202,13 @@ impl Acquisition {
             return Next::Stay;
         };
         plan.is_next |= is_fair;
-        let held_on = plan.held_on;
-        let at = if !self.could_win_without(cx, held_on) {
+        let blocked_on = plan.blocked_on;
+        let at = if !self.could_win_without(cx, blocked_on) {
             if is_fair {
                 soon(cx)
-            } else if self.can_rely_on_messages(cx, held_on) {
+            } else if self.can_rely_on_messages(cx, blocked_on) {
                 // fewer leases have to end now
-                let Some(left) = self.until_expiry(cx, held_on) else {
+                let Some(left) = self.until_expiry(cx, blocked_on) else {
                     return Next::Stay;
                 };
                 cx.now + left + expiry_margin(cx)
@@ -229,11 +229,11 @@ impl Acquisition {
             } else {
                 cx.round_time()
             };
-            let longest = (round * self.rounds_to_wait(cx, held_on)).min(MUTE_AFTER);
+            let longest = (round * self.rounds_to_wait(cx, blocked_on)).min(MUTE_AFTER);
             cx.now + cx.random.up_to(longest + round).saturating_sub(round)
         };
         let at = at.max(self.earliest_round(cx));
-        if at == cx.now && held_on.is_empty() {
+        if at == cx.now && blocked_on.is_empty() {
             // all nodes with another owner have reported the release, so start now and save a timer
             return self.start_round(cx);
         }
@@ -261,12 +261,12 @@ impl Acquisition {
     }
 
     /// The longest pause after a message, as a multiple of the time of a round. Other owners still seem to have the key on
-    /// the nodes `held_on`.
+    /// the nodes `blocked_on`.
     ///
     /// The winner of a tie-break keeps its grants, and needs the nodes that the other rivals release. If many waiters asked for
     /// these nodes at once, they would split the votes again, and each release would wake them again.
-    fn rounds_to_wait(&mut self, cx: &mut Context, held_on: NodeSet) -> u32 {
-        let will_report = held_on.intersection(self.subscribed_on);
+    fn rounds_to_wait(&mut self, cx: &mut Context, blocked_on: NodeSet) -> u32 {
+        let will_report = blocked_on.intersection(self.subscribed_on);
         let history = self.history_mut();
         let rivals = history.contention.wake();
         match history
@@ -285,7 +285,7 @@ impl Acquisition {
 
     /// These nodes now report releases. A lock that they refused before may already be free.
     pub(crate) fn on_subscribed(&mut self, cx: &Context, nodes: NodeSet) {
-        self.expect_no_release(nodes);
+        self.forget_holder_on(nodes);
         if let Some(round) = self.latest_round() {
             // These nodes were asked before we subscribed. We would miss a release in between, so treat their refusals as
             // outdated.
@@ -296,14 +296,14 @@ impl Acquisition {
 
     /// This node no longer reports releases.
     pub(crate) fn on_unsubscribed(&mut self, cx: &mut Context, node: NodeId) {
-        self.expect_no_release(node.into());
+        self.forget_holder_on(node.into());
         let pause = cx.random.jitter(cx.config.timing.retry.first);
         self.try_again(cx.now + pause);
     }
 
-    /// A node votes again. The lock may not need the nodes `held_on` any more, and no message would tell it so.
-    pub(super) fn on_voter_back(&mut self, cx: &mut Context, held_on: NodeSet) {
-        if !self.can_rely_on_messages(cx, held_on) {
+    /// A node votes again. The lock may not need the nodes `blocked_on` any more, and no message would tell it so.
+    pub(super) fn on_voter_back(&mut self, cx: &mut Context, blocked_on: NodeSet) {
+        if !self.can_rely_on_messages(cx, blocked_on) {
             let pause = cx.random.jitter(cx.config.timing.retry.longest);
             self.try_again(cx.now + pause);
         }
@@ -318,29 +318,30 @@ impl Acquisition {
         }
     }
 
-    /// The time until enough leases on the nodes `held_on` have ended, if all other voting nodes are free. Nodes do not report that.
-    fn until_expiry(&self, cx: &Context, held_on: NodeSet) -> Option<Duration> {
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let voting = group.voters.intersection(cx.nodes.granting);
-        self.quorum_free_in(cx, group, voting, held_on)
+    /// How long it takes until enough keys on the nodes `blocked_on` have expired to free a quorum, if all other eligible nodes
+    /// are free. An expiry sends no message, so the waiter needs a timer.
+    fn until_expiry(&self, cx: &Context, blocked_on: NodeSet) -> Option<Duration> {
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
+        let voting = group.voters.intersection(cx.nodes.eligible);
+        self.quorum_free_in(cx, group, voting, blocked_on)
     }
 
     /// Whether it is enough to wait for messages: a quorum of nodes reports releases, and no quorum can be free until one of them
     /// does.
-    fn can_rely_on_messages(&self, cx: &Context, held_on: NodeSet) -> bool {
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let will_report = held_on.intersection(self.subscribed_on);
+    fn can_rely_on_messages(&self, cx: &Context, blocked_on: NodeSet) -> bool {
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
+        let will_report = blocked_on.intersection(self.subscribed_on);
         self.request.adopts.is_none()
             && !will_report.is_empty()
             && group.suffices_with(self.subscribed_on)
-            && !group.suffices_with(cx.nodes.granting.difference(will_report))
+            && !group.suffices_with(cx.nodes.eligible.difference(will_report))
     }
 
     /// Whether a quorum is possible without these nodes. Stragglers and nodes that can't vote now do not count.
-    pub(super) fn could_win_without(&self, cx: &Context, held_on: NodeSet) -> bool {
-        let group = cx.group(&self.request.keys, cx.nodes.granting);
-        let missing = cx.nodes.stragglers_at(cx.now).union(held_on);
-        group.suffices_with(cx.nodes.granting.difference(missing))
+    pub(super) fn could_win_without(&self, cx: &Context, blocked_on: NodeSet) -> bool {
+        let group = cx.group(&self.request.keys, cx.nodes.eligible);
+        let missing = cx.nodes.stragglers_at(cx.now).union(blocked_on);
+        group.suffices_with(cx.nodes.eligible.difference(missing))
     }
 }
 
@@ -408,7 +409,7 @@ impl Acquisition {
             matches!(self.state, State::BackingOff(plan) if plan.waits_for_latch());
         if waits_for_latch {
             let nodes = core::mem::take(&mut self.subscribed_on);
-            self.expect_no_release(nodes);
+            self.forget_holder_on(nodes);
         }
         waits_for_latch
     }

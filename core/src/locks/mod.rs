@@ -433,7 +433,7 @@ impl Locks {
             // the node has refused `TIME`, so ask it by script: the script also calls `TIME`, and its error has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
                 if error.kind() == ErrorKind::Permanent {
-                    self.cx.nodes.scriptless.remove(node);
+                    self.cx.nodes.supports_set.remove(node);
                 }
                 let answer = Err(CommandError::Refused(error));
                 self.on_vote(node, id, RoundAnswer::RaiseCounter(answer));
@@ -668,8 +668,8 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // For a mark, do not raise the timeout to `disk_delay`: an answer could then arrive after the mark has expired, and
-            // count as success. `mark_done` extends the timeout while both the mark and our lock are valid.
+            // `Config::release_timeout` is at least `Replication::disk_delay`. A mark uses the plain setting, because a longer
+            // wait could accept an answer after the mark has expired. `mark_done` extends the wait as far as is safe.
             Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
             Some(_) | None => self.cx.config.release_timeout(),
         };

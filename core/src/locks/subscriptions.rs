@@ -88,7 +88,7 @@ impl KeyQueues {
             return false;
         }
         let keys = queue.key.clone().into();
-        let voters = cx.group(&keys, cx.nodes.granting).voters;
+        let voters = cx.group(&keys, cx.nodes.eligible).voters;
         let to = voters
             .intersection(cx.nodes.can_push())
             .difference(queue.subscribed_on.union(self.refusing));

@@ -37,12 +37,12 @@ impl Locks {
 
     /// The front of a queue is free: lets the next lock ask the nodes. If `at` is set, the timer of the lock starts the round
     /// at that time, so that many failing locks do not recurse.
-    pub(super) fn call_next(&mut self, free: Id, at: Option<Instant>) {
-        let Some(queue) = self.queues.get_mut(free) else {
+    pub(super) fn call_next(&mut self, queue_id: Id, at: Option<Instant>) {
+        let Some(queue) = self.queues.get_mut(queue_id) else {
             return;
         };
         let Some(next) = queue.advance(&mut self.table) else {
-            return self.queues.tidy(&self.table, &self.cx, free);
+            return self.queues.tidy(&self.table, &self.cx, queue_id);
         };
         let (now, until) = (self.cx.now, queue.yields_until);
         let lock = self.table.get(next).acquisition;
@@ -61,10 +61,10 @@ impl Locks {
         let found = self.table.get(id);
         let queued = found.acquisition.filter(|_| found.queue.is_some());
         let history = queued.map(|it| it.history().clone());
-        let (Some(free), Some(history)) = (self.forget(id), history) else {
+        let (Some(queue_id), Some(history)) = (self.forget(id), history) else {
             return;
         };
-        while let Some(queue) = self.queues.get_mut(free)
+        while let Some(queue) = self.queues.get_mut(queue_id)
             && let Some(next) = queue.next()
             && let Some(lock) = self.table.get(next).acquisition
             && let State::Queued(position) = lock.state
@@ -75,7 +75,7 @@ impl Locks {
             self.table
                 .acquiring(next, |lock| *lock.history_mut() = history.clone());
         }
-        self.call_next(free, Some(self.cx.now));
+        self.call_next(queue_id, Some(self.cx.now));
     }
 
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
@@ -83,9 +83,9 @@ impl Locks {
     /// of this client's turn, the lock is released for all clients, and the next lock here lets them go first.
     ///
     /// With fair queues, the next lock sends its acquire right behind the release, and gets the key only if it is first.
-    pub(super) fn hand_over(&mut self, free: Id, release: PendingRelease) {
+    pub(super) fn hand_over(&mut self, queue_id: Id, release: PendingRelease) {
         let limit = self.cx.config.max_handovers;
-        let Some(queue) = self.queues.get_mut(free) else {
+        let Some(queue) = self.queues.get_mut(queue_id) else {
             return self.cx.start_release(release);
         };
         // with fair queues, the nodes decide which waiter is next
@@ -100,12 +100,12 @@ impl Locks {
             if is_last || waiter.is_none_or(|it| it.can_yield(now, until)) {
                 queue.end_turn(until);
                 self.cx.start_release(release);
-                return self.call_next(free, Some(until));
+                return self.call_next(queue_id, Some(until));
             }
         }
         let Some(next) = next else {
             self.cx.start_release(release);
-            return self.call_next(free, None);
+            return self.call_next(queue_id, None);
         };
         queue.handovers += u32::from(!is_fair);
         queue.advance(&mut self.table);
@@ -144,7 +144,7 @@ impl KeyQueues {
         if is_of_adoption && lock.request.adopts.is_none() {
             // These problems belong to an adoption ahead of this lock, and the key may be free. Report only an outage.
             problems.retain(|it| it.1 != Problem::NothingToAdopt);
-            let group = cx.group(&lock.request.keys, cx.nodes.granting);
+            let group = cx.group(&lock.request.keys, cx.nodes.eligible);
             let is_over = group.suffices_without(problems.iter().map(|it| it.0).collect());
             if known != Some(AcquireFailure::Unreachable) || is_over {
                 (known, problems) = Default::default();

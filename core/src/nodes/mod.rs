@@ -73,9 +73,9 @@ pub(crate) struct Nodes {
     /// Connected nodes that are not stalled, whether or not they vote for new locks.
     pub(crate) responsive: NodeSet,
     /// Nodes that may be asked for new locks.
-    pub(crate) granting: NodeSet,
+    pub(crate) eligible: NodeSet,
     /// Nodes that grant a free lock without a script.
-    pub(crate) scriptless: NodeSet,
+    pub(crate) supports_set: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) awaited: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
@@ -179,8 +179,8 @@ impl Nodes {
             &mut self.members,
             &mut self.connected,
             &mut self.responsive,
-            &mut self.granting,
-            &mut self.scriptless,
+            &mut self.eligible,
+            &mut self.supports_set,
             &mut self.awaited,
             &mut self.stragglers,
             &mut self.missed_round,
@@ -388,8 +388,9 @@ impl Nodes {
         }
     }
 
-    /// The nodes of this set that can grant a lock without a script. The token must not be too far ahead of their clocks: a
-    /// script would refuse such a token. An old reading of a clock can't show that, because our own clock may have jumped since.
+    /// Those of `nodes` that can be asked without a script. The script refuses a token that is too far ahead of the node's clock,
+    /// so here the client must check that itself. It needs a recent reading of that clock, because our own clock may have jumped
+    /// since an old one.
     pub(crate) fn without_script(
         &self,
         now: Instant,
@@ -404,7 +405,7 @@ impl Nodes {
                 is_recent && token.get() <= clock.at_least(now) + lead
             })
         };
-        let nodes = nodes.intersection(self.scriptless).iter();
+        let nodes = nodes.intersection(self.supports_set).iter();
         nodes
             .filter(|node| token.is_none_or(|token| takes(token, *node)))
             .collect()
@@ -551,7 +552,7 @@ impl Nodes {
 
     /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks.
     pub(crate) fn server_us(&self, now: Instant) -> Option<u64> {
-        let clocks = self.granting.iter().filter_map(|node| self.clock(node));
+        let clocks = self.eligible.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;
         for (time, clock) in room.iter_mut().zip(clocks) {
@@ -628,11 +629,11 @@ impl Nodes {
             return;
         };
         let responsive = entry.problem.is_none();
-        let granting = responsive && entry.trust == Trust::Trusted;
+        let eligible = responsive && entry.trust == Trust::Trusted;
         let awaited = entry.problem == Some(Problem::Connecting)
             || responsive && entry.trust == Trust::Arming;
         put(&mut self.responsive, node, responsive);
-        put(&mut self.granting, node, granting);
+        put(&mut self.eligible, node, eligible);
         put(&mut self.awaited, node, awaited);
     }
 }

@@ -37,12 +37,12 @@ impl Nodes {
         };
         let is_strict = config.restart_check == RestartCheck::Strict;
         let in_cluster = info.in_cluster || config.cluster.is_some();
-        let is_scriptless = !in_cluster
+        let supports_set = !in_cluster
             && !is_strict
             && config.fairness == Fairness::Off
             && config.replication.is_none();
         let can_take = info.can_kill && info.can_raise_scores;
-        put(&mut self.scriptless, node, is_scriptless && can_take);
+        put(&mut self.supports_set, node, supports_set && can_take);
         let replaced = self.begin_incarnation(now, config, node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
@@ -254,9 +254,9 @@ impl Nodes {
         self.timers.set(node.index(), term.until);
     }
 
-    fn exclude(&mut self, node: NodeId, problem: Problem, ask_again_at: Instant) {
+    fn exclude(&mut self, node: NodeId, problem: Problem, next_round_at: Instant) {
         self.set_trust(node, Trust::Excluded(problem));
-        self.timers.set(node.index(), ask_again_at);
+        self.timers.set(node.index(), next_round_at);
     }
 }
 
