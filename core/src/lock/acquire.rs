@@ -718,7 +718,7 @@ impl Acquisition {
             if let Some(delay) = history.former_holder.delay(cx.now, &round) {
                 return self.wait_for_former_holder(cx, &round, cx.now + delay);
             }
-            history.contention.learn(Decision::Won);
+            history.contention.on_win();
         }
         Next::Granted(validity)
     }
@@ -765,7 +765,11 @@ impl Acquisition {
         cx.learn_from(&round);
         self.waits_since = cx.now;
         let history = self.history_mut();
-        history.contention.learn(Decision::Lost);
+        // on a slow network, short pauses cost up to a quarter of the grants, even if only waiters without votes make them
+        let is_slow = cx.round_took > cx.round_time();
+        history
+            .contention
+            .on_loss(is_slow || !round.granted.is_empty());
         history.known_alive = NodeSet::EMPTY;
         history.note_round(cx, round);
         // If no node is contended, no message of a release will come. So pause: an immediate round would fail in the same way,

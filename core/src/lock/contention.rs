@@ -1,9 +1,7 @@
 //! How many other clients a message wakes together with a waiter.
 
-use crate::quorum::Decision;
-
-/// The most rivals that a waiter allows for in its pause. The pause grows each time a message wakes the waiter and it loses the
-/// round. Without this limit, the last winner would have by far the shortest pause, and would win again.
+/// The most rivals that a waiter allows for in its pause. Without this limit, the last winner would have by far the shortest
+/// pause, and would win again.
 pub(crate) const MAX_RIVALS: u32 = 8;
 
 /// A message that a lock is free wakes waiters of several clients at once. To keep them apart, each one waits at random, up to
@@ -46,13 +44,19 @@ impl Contention {
         }
     }
 
-    /// Learns the number of rivals from the outcome of a round.
-    pub(crate) fn learn(&mut self, outcome: Decision) {
-        let woken = core::mem::take(&mut self.woken);
-        if outcome == Decision::Won {
-            self.rivals /= 2;
-        } else {
-            self.rivals = (self.rivals + u32::from(woken)).min(MAX_RIVALS);
+    /// A round has won, so there are probably fewer rivals.
+    pub(crate) const fn on_win(&mut self) {
+        self.woken = false;
+        self.rivals /= 2;
+    }
+
+    /// A round is lost. If a message has started it, there is at least one rival.
+    ///
+    /// The pause grows further only if the waiter `may_split_votes`. Otherwise it was only too slow, and a longer pause would let
+    /// each new waiter overtake it.
+    pub(crate) fn on_loss(&mut self, may_split_votes: bool) {
+        if core::mem::take(&mut self.woken) {
+            self.rivals = (self.rivals + u32::from(may_split_votes)).clamp(1, MAX_RIVALS);
         }
     }
 }
@@ -62,11 +66,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiter_that_wakes_and_loses_makes_room_for_one_more_up_to_a_limit() {
+    fn a_waiter_that_wakes_and_splits_the_votes_makes_room_for_one_more_up_to_a_limit() {
         let mut contention = Contention::NONE;
         for rivals in 0..2 * MAX_RIVALS {
             assert_eq!(contention.wake(), rivals.min(MAX_RIVALS), "{rivals} lost");
-            contention.learn(Decision::Lost);
+            contention.on_loss(true);
         }
     }
 
@@ -75,20 +79,20 @@ mod tests {
         let mut contention = Contention::NONE;
         for _ in 0..MAX_RIVALS {
             contention.wake();
-            contention.learn(Decision::Lost);
+            contention.on_loss(true);
         }
-        contention.learn(Decision::Won);
+        contention.on_win();
         assert_eq!(contention.wake(), MAX_RIVALS / 2);
     }
 
     #[test]
     fn a_round_that_no_message_began_tells_nothing_of_rivals() {
         let mut contention = Contention::NONE;
-        contention.learn(Decision::Lost);
+        contention.on_loss(true);
         assert_eq!(contention.wake(), 0);
         // one message starts one round
-        contention.learn(Decision::Lost);
-        contention.learn(Decision::Lost);
+        contention.on_loss(true);
+        contention.on_loss(true);
         assert_eq!(contention.wake(), 1);
     }
 }

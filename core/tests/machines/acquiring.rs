@@ -7,7 +7,7 @@ use quorlock_core::{
 };
 
 use crate::support::told::{
-    LEFT, asks_by, connect, free, look_around, refuse, waiting, waiting_in, world, world_of,
+    LEFT, asks_by, connect, free, look_around, waiting, waiting_in, world, world_of,
 };
 use crate::support::{
     Command, Said, TTL, VALIDITY, World, acquired, at, config, failed, failure, held, millis, node,
@@ -1124,11 +1124,11 @@ fn a_refusal_that_arrives_late_does_not_delay_a_waiter() {
 const ROUND: u64 = 4;
 
 #[test]
-fn a_waiter_woken_in_vain_pauses_for_up_to_eight_rounds() {
-    let mut world = waiting(1);
+fn a_waiter_that_splits_the_votes_pauses_for_up_to_eight_rounds() {
+    let mut world = waiting(3);
     let mut pauses = Vec::new();
     for _ in 0..50 {
-        free(&mut world, 0);
+        (0..3).for_each(|index| free(&mut world, index));
         let woken = world.set.poll_timeout().unwrap();
         pauses.push(woken.duration_since(world.now));
         let longest = world.now + millis(8 * ROUND);
@@ -1136,7 +1136,10 @@ fn a_waiter_woken_in_vain_pauses_for_up_to_eight_rounds() {
         assert!(asks_by(&mut world, by), "{pauses:?}");
         let command = world.last.clone().unwrap();
         world.now += millis(ROUND);
-        refuse(&mut world, &command);
+        world.answer(2, &command, Said::Done);
+        (0..2).for_each(|index| world.answer(index, &command, held(LEFT)));
+        let release = world.command(Operation::Release);
+        world.answer(2, &release, Said::Done);
     }
     assert!(pauses[0].is_zero(), "{pauses:?}");
     let longest = pauses.iter().max().unwrap();

@@ -259,6 +259,16 @@ fn a_waiter_on_a_slow_network_waits_at_most_a_second_for_the_first_node() {
     }
 }
 
+/// The unit of a pause is a round, but at most 5 ms.
+#[test]
+fn losses_without_votes_lengthen_the_pause_only_on_a_slow_network() {
+    let longest = |round| {
+        let mut pause_after_release = pauses_after_releases(round, 10 * TTL);
+        (0..40).map(|_| pause_after_release(&[0, 1, 2])).max()
+    };
+    assert!(longest(4) <= Some(4) && longest(6) > Some(20));
+}
+
 /// The nodes may have refused the second lock and released the key before they got the subscription.
 #[test]
 fn a_lock_tries_again_after_the_subscription_of_another_one() {
@@ -531,9 +541,9 @@ fn a_client_that_asks_before_its_release_is_answered_takes_turns() {
     }
 }
 
-/// A holder that has never waited knows of no rivals, and asks again right after its release.
+/// New waiters do not pause. Nor does a holder that has never waited, and asks again right after its release.
 #[test]
-fn a_waiter_that_always_loses_sometimes_asks_without_a_pause() {
+fn a_waiter_that_is_always_too_slow_often_asks_without_a_pause() {
     let mut world = waiting(1);
     let mut at_once = 0;
     for release in 0..100 {
@@ -548,7 +558,7 @@ fn a_waiter_that_always_loses_sometimes_asks_without_a_pause() {
         refuse(&mut world, &acquire);
         world.run_to(10 * release + 10);
     }
-    assert!((3..25).contains(&at_once), "{at_once}, not one in nine");
+    assert!((30..65).contains(&at_once), "{at_once}, not one in two");
 }
 
 #[test]
