@@ -1,6 +1,5 @@
 //! The keys of one lock.
 
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -106,8 +105,12 @@ impl fmt::Display for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, key) in self.iter().enumerate() {
             let plus = if position == 0 { "" } else { " + " };
-            let text = String::from_utf8_lossy(key);
-            write!(f, "{plus}`{}`", text.escape_debug())?;
+            write!(f, "{plus}`")?;
+            for chunk in key.utf8_chunks() {
+                let (text, other) = (chunk.valid(), chunk.invalid());
+                write!(f, "{}{}", text.escape_debug(), other.escape_ascii())?;
+            }
+            f.write_str("`")?;
         }
         Ok(())
     }
@@ -156,6 +159,13 @@ mod tests {
         assert_eq!(keys(&[]), Err(KeysError::None));
         let repeated = KeysError::Repeated(Bytes::from_static(b"b"));
         assert_eq!(keys(&["b", "a", "b"]), Err(repeated));
+    }
+
+    /// An operator must be able to tell such keys apart, and to type them.
+    #[test]
+    fn bytes_that_are_not_utf_8_show_as_escapes() {
+        let keys = Keys::from(Bytes::from_static(b"caf\xe9\n\xc3\xa9"));
+        assert_eq!(alloc::format!("{keys}"), r"`caf\xe9\né`");
     }
 
     #[test]
