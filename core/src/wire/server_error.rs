@@ -81,10 +81,12 @@ const TEXTS: [(&str, ErrorKind); 12] = [
     ("without any password configured", ErrorKind::Permanent),
 ];
 
-/// Turns the words of a server into one short line without control characters, for logs and terminals.
+/// Turns the words of a server into one short line without control characters or invisible ones, for logs and terminals.
 pub(crate) fn printable(words: &[u8]) -> Box<str> {
     let text = String::from_utf8_lossy(words.get(..MESSAGE_MAX).unwrap_or(words));
-    let clean = |c: char| if c.is_control() { '\u{fffd}' } else { c };
+    // `escape_debug` writes a code such as `\u{202e}` for each character that does not show
+    let is_hidden = |c: char| c.is_control() || c.escape_debug().len() > 2;
+    let clean = |c| if is_hidden(c) { '\u{fffd}' } else { c };
     text.chars().map(clean).collect()
 }
 
@@ -335,6 +337,8 @@ mod tests {
         assert_eq!(error.message().len(), MESSAGE_MAX);
         let error = ServerError::new(b"ERR a\x1bb\xffc");
         assert_eq!(error.to_string(), "ERR a\u{fffd}b\u{fffd}c");
+        let error = ServerError::new("ERR 'é' \u{202e}x".as_bytes());
+        assert_eq!(error.to_string(), "ERR 'é' \u{fffd}x");
     }
 
     #[test]
