@@ -23,6 +23,9 @@ use crate::shared::{ClientState, Handle};
 /// How long `inspect` and `unlock` wait for a connection that the client has just begun.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
+/// How long `unlock` waits for the repair that a holder may have started just before its key was deleted.
+const REPAIR_TIME: Duration = Duration::from_millis(200);
+
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
 /// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
@@ -135,10 +138,10 @@ impl Client {
         })
     }
 
-    /// Takes a lock away from its holder, for example because the holder is dead. Also removes the mark of a
-    /// [`job`](Self::job) that is done. A holder that is alive notices this at its next renewal, and may act until then.
-    /// Returns the state of the lock afterwards. If a node has not answered, it may still have the key;
-    /// [`LockStatus::nodes`] shows an error for that node.
+    /// Takes a lock away from its holder, for example because the holder is dead. Also removes the mark of a [`job`](Self::job)
+    /// that is done. A holder that is alive notices this at its next renewal, and may act until then. Returns the state of the
+    /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
+    /// node. Then this method deletes the holder's key again after 200 ms, because the holder may have put it back.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -149,9 +152,9 @@ impl Client {
         self.unlock_owners(key, &found).await
     }
 
-    /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has got
-    /// the lock since then keeps it. But all marks have the same owner: if `found` shows a mark, this also removes the mark of a
-    /// later run.
+    /// Like [`unlock`](Self::unlock), but only for the [`blockers`](LockStatus::blockers) that [`inspect`](Self::inspect) has
+    /// `found`. A client that has got the lock since then keeps it. But all marks have the same owner: if `found` shows a mark,
+    /// this also removes the mark of a later run.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -161,18 +164,29 @@ impl Client {
         found: &LockStatus,
     ) -> Result<LockStatus, RequestError> {
         let key = owned(key);
-        let stored = found
+        let remove = |owner: &Bytes| {
+            let state = &self.handle.state;
+            Owner::from_text(owner).map_or(Ok(()), |owner| {
+                state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))
+            })
+        };
+        found.blockers().into_iter().try_for_each(remove)?;
+        let status = self.inspect(&key).await?;
+        let Holder::Held { owner, .. } = &found.holder else {
+            return Ok(status);
+        };
+        let is_gone = |it: &StoredLock| it.owner.as_ref() != Some(owner);
+        if status
             .nodes
             .iter()
-            .filter_map(|(_, stored)| stored.as_ref().ok());
-        // usually all nodes have the same owner, so this sends one release
-        let owners: HashSet<_> = stored
-            .filter_map(|stored| Owner::from_text(stored.owner.as_ref()?))
-            .collect();
-        for owner in owners {
-            let state = &self.handle.state;
-            state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))?;
+            .all(|(_, it)| it.as_ref().is_ok_and(is_gone))
+        {
+            return Ok(status);
         }
+        // The nodes delete the key at different times. A renewal in between may win, and repair the nodes that were first.
+        // Together with a node that has kept the key, they can be a quorum.
+        self.wait_while(REPAIR_TIME, |_| true).await;
+        remove(owner)?;
         self.inspect(&key).await
     }
 
@@ -446,6 +460,24 @@ pub struct LockStatus {
     pub holder: Holder,
     /// What each node stores for the lock, or why that is not known.
     pub nodes: Vec<(String, Result<StoredLock, CommandError>)>,
+}
+
+impl LockStatus {
+    /// The stored values that keep other clients from taking the lock, and a mark on any node. If the lock is free, done or held,
+    /// other owners on a few nodes do not count: they may belong to a client that has got the lock while the nodes were read.
+    #[must_use]
+    pub fn blockers(&self) -> HashSet<&Bytes> {
+        let blocks = |stored: &&Bytes| match &self.holder {
+            Holder::Blocked(_) | Holder::Unknown => true,
+            Holder::Held { owner, .. } if owner == *stored => true,
+            Holder::Done(_) | Holder::Free | Holder::Held { .. } => {
+                **stored == Owner::DONE.text()[..]
+            }
+        };
+        let stored = self.nodes.iter();
+        let stored = stored.filter_map(|(_, it)| it.as_ref().ok()?.owner.as_ref());
+        stored.filter(blocks).collect()
+    }
 }
 
 impl Request {

@@ -18,10 +18,12 @@ use quorlock_driver::{
     AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Replication, Ticket,
 };
 use quorlock_groups::Semaphore;
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server, calls};
+use quorlock_tests::{ports, turn};
 use quorlock_tokio::{Builder, TokioRuntime};
 
 fn client(fleet: &Fleet) -> Client {
@@ -287,6 +289,43 @@ fn a_holder_that_came_after_the_inspection_is_not_unlocked() {
             quorlock_driver::Verdict::Verified
         );
     });
+}
+
+/// Two nodes have answered before a client has got the lock, and the third one afterwards.
+#[test]
+fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
+    let fleet = Fleet::start(3);
+    let client = client(&fleet);
+    block_on(client.ready(Duration::from_secs(5))).unwrap();
+    let mut found = block_on(client.inspect("job")).unwrap();
+    let holder = block_on(client.lock("job").acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    found.nodes[2] = block_on(client.inspect("job")).unwrap().nodes.remove(0);
+    assert!(found.nodes[2].1.as_ref().unwrap().owner.is_some());
+    let status = block_on(client.unlock_owners("job", &found)).unwrap();
+    assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+}
+
+/// The operator can't reach the last node. The test repairs the first one, as the holder does after a renewal.
+#[test]
+fn unlock_deletes_a_key_that_the_holder_has_put_back() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").auto_extend(false).acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    let mut urls = fleet.urls();
+    urls[2] = format!("redis://127.0.0.1:{}", ports::free());
+    let builder = deployed(quorlock_tokio::builder());
+    let operator = builder.nodes(urls).unwrap().build().unwrap();
+    let (mut first, owner) = (Connection::to(&fleet[0]), holder.owner().to_string());
+    thread::scope(|scope| {
+        scope.spawn(|| block_on(operator.unlock("job")).unwrap());
+        wait_until("the key is put back", || {
+            let reply = first.call(&["SET", "job", &owner, "NX", "PX", "10000"]);
+            reply.value().as_bytes().is_some()
+        });
+    });
+    assert_eq!(first.call(&["EXISTS", "job"]).value().as_int(), Some(0));
 }
 
 #[test]
