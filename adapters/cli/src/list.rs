@@ -57,6 +57,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             for node in client.nodes() {
                 if let Some(warning @ Warning::InCluster) = node.warning {
                     complain(format_args!("{}: {warning}", node.name));
+                    exit = Exit::UNAVAILABLE;
                 }
                 // such a node may have forgotten a lock whose holder still acts
                 if let Some(problem @ Problem::Quarantined(_)) = node.problem {
@@ -83,8 +84,15 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             for some in keys.chunks(AT_ONCE) {
                 let answers = join_all(some.iter().map(|key| observer.client.inspect(key))).await;
                 for (key, answer) in some.iter().zip(answers) {
-                    // an error means that this key can't be a lock
-                    let Ok(mut status) = answer else { continue };
+                    let mut status = match answer {
+                        Ok(status) => status,
+                        Err(error) => {
+                            // a program may allow longer keys than this command
+                            complain(format_args!("a lock is left out: {error}"));
+                            exit = Exit::UNAVAILABLE;
+                            continue;
+                        }
+                    };
                     if status.holder == Holder::Free && may_be_held(&status, &forgetful, quorum) {
                         status.holder = Holder::Unknown;
                     }

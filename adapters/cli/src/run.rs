@@ -216,13 +216,14 @@ async fn session(
 }
 
 /// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so this may take only a
-/// sixteenth of `--wait`, of a ticket's lease, and of the time that a job's mark lasts.
+/// sixteenth of `--wait` (but at least 250 ms), of a ticket's lease, and of the time that a job's mark lasts.
 async fn check_seeds(
     args: &RunArgs,
     secrets: &Secrets,
     groups: &[NodeGroup],
 ) -> Result<(), Failed> {
-    let wait = Some(args.wait()).filter(|it| !it.is_zero());
+    // a shorter limit would turn the check off without a word
+    let wait = Some(args.wait().max(SEEDS * 4)).filter(|_| !args.wait().is_zero());
     let spans = [wait, args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
     let limit = spans
         .into_iter()

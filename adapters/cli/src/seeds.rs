@@ -1,7 +1,7 @@
 //! Checks that the URLs of `--cluster` lead to one cluster. Otherwise each client would lock on the cluster that answers first.
 
 use core::time::Duration;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use futures_util::future::{FutureExt, TryFutureExt};
@@ -39,48 +39,68 @@ pub(crate) async fn check(
         .into_iter()
         .map(|it| secrets.add_to(it))
         .collect();
-    let compare = || compare(&seeds, limit, grace);
-    compare()
-        .or_else(|_| sleep(FAILOVER).then(|()| compare()))
-        .await
+    let first = SeedAnswers::ask(&seeds, limit, grace).await;
+    let Some(suspects) = first.disjoint_pair() else {
+        return Ok(first.warnings);
+    };
+    sleep(FAILOVER).await;
+    let second = SeedAnswers::ask(&seeds, limit, Duration::MAX).await;
+    // a seed that is silent now has not shown that it belongs to the same cluster
+    let is_silent = |name: &&String| !second.maps.contains_key(*name);
+    let unchecked = suspects.iter().any(is_silent).then_some(suspects);
+    match second.disjoint_pair().or(unchecked) {
+        Some([one, other]) => Err(Failed::usage(format_args!(
+            "{one} and {other} belong to different clusters, so two clients may hold a lock: with --cluster, all URLs must lead to \
+             one cluster"
+        ))),
+        None => Ok(second.warnings),
+    }
 }
 
-/// One attempt of [`check`].
-async fn compare(
-    seeds: &[NodeUrl],
-    limit: Duration,
-    grace: Duration,
-) -> Result<Vec<String>, Failed> {
-    let ask = |url: &NodeUrl| {
-        let (name, accept_eviction) = (url.name().to_owned(), true);
-        let seed = AdminConnection::open(url.clone(), accept_eviction, limit, limit);
-        within(limit, seed.and_then(node_ids)).map(|ids| (name, ids))
-    };
-    let mut answers: FuturesUnordered<_> = seeds.iter().map(ask).collect();
-    let (began, mut patience) = (Instant::now(), Duration::MAX);
-    let (mut maps, mut warnings) = (Vec::<(String, HashSet<String>)>::new(), Vec::new());
-    while let Ok(Some((name, answer))) =
-        timeout(patience.saturating_sub(began.elapsed()), answers.next()).await
-    {
-        if answer.is_ok() {
-            patience = patience.min(grace.saturating_add(2 * began.elapsed()));
-        }
-        match answer {
-            // the node has no slots yet, or the user may not read them
-            Ok(ids) if ids.is_empty() => {}
-            Ok(ids) => {
-                if let Some((other, _)) = maps.iter().find(|(_, others)| others.is_disjoint(&ids)) {
-                    return Err(Failed::usage(format_args!(
-                        "{other} and {name} belong to different clusters, so two clients may hold a lock: with --cluster, all URLs \
-                         must lead to one cluster"
-                    )));
-                }
-                maps.push((name, ids));
+/// What the seeds have answered in one attempt of [`check`].
+#[derive(Default)]
+struct SeedAnswers {
+    /// The ids in each seed's map of slots, by the name of the seed.
+    maps: BTreeMap<String, HashSet<String>>,
+    warnings: Vec<String>,
+}
+
+impl SeedAnswers {
+    async fn ask(seeds: &[NodeUrl], limit: Duration, grace: Duration) -> Self {
+        let ask = |url: &NodeUrl| {
+            let (name, accept_eviction) = (url.name().to_owned(), true);
+            let seed = AdminConnection::open(url.clone(), accept_eviction, limit, limit);
+            within(limit, seed.and_then(node_ids)).map(|ids| (name, ids))
+        };
+        let mut answers: FuturesUnordered<_> = seeds.iter().map(ask).collect();
+        let (began, mut patience, mut found) = (Instant::now(), Duration::MAX, Self::default());
+        while found.disjoint_pair().is_none()
+            && let Ok(Some((name, answer))) =
+                timeout(patience.saturating_sub(began.elapsed()), answers.next()).await
+        {
+            if answer.is_ok() {
+                patience = patience.min(grace.saturating_add(2 * began.elapsed()));
             }
-            Err(error) => warnings.push(format!("can't check the cluster of {name}: {error}")),
+            match answer {
+                // the node has no slots yet, or the user may not read them
+                Ok(ids) if ids.is_empty() => {}
+                Ok(ids) => _ = found.maps.insert(name, ids),
+                Err(error) => {
+                    let warning = format!("can't check the cluster of {name}: {error}");
+                    found.warnings.push(warning);
+                }
+            }
         }
+        found
     }
-    Ok(warnings)
+
+    /// The names of two seeds whose maps have no node in common.
+    fn disjoint_pair(&self) -> Option<[&String; 2]> {
+        self.maps.iter().find_map(|(one, ids)| {
+            let (other, _) = self.maps.iter().find(|(_, it)| it.is_disjoint(ids))?;
+            Some([one, other])
+        })
+    }
 }
 
 /// The ids of the primaries and replicas in a node's map of slots. Each entry is `[first, last, [host, port, id], ..]`.

@@ -1,6 +1,7 @@
 //! Locks on a Redis Cluster.
 
 use core::time::Duration;
+use std::thread;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
@@ -58,6 +59,7 @@ fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
     let ask = |subcommand| outcome(quorlock_on(subcommand, &[cluster[0].url()], &[]));
     let (list, status) = (ask("list"), ask("status"));
     assert!(list.stderr.contains("add --cluster"), "{}", list.stderr);
+    assert_eq!(list.code(), 69, "the list is not complete");
     assert!(status.stdout.contains("add --cluster"), "{}", status.stdout);
 }
 
@@ -101,6 +103,9 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     servers[2].pause();
     let arguments = ["--cluster", "-n", "job", "echo", "ran"];
     let run = |urls: &[String]| outcome(quorlock_on("run", urls, &arguments));
+    let hurried = ["--cluster", "--wait=1ms", "job", "true"];
+    let ran = outcome(quorlock_on("run", &[one.clone(), other.clone()], &hurried));
+    assert_eq!(ran.code(), 64, "{}", ran.stderr);
     let ran = run(&[frozen.clone(), one.clone(), other]);
     assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
     assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
@@ -110,6 +115,28 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     }
     let ran = run(&[frozen, one, format!("localhost:{}", servers[0].port())]);
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+}
+
+/// The check asks twice, in case it has met a failover. A seed that is silent the second time is still suspect.
+#[test]
+fn run_refuses_different_clusters_even_if_one_goes_silent() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let urls = servers.each_ref().map(Server::url);
+    let mut other = Connection::to(&servers[1]);
+    other.order(&["CONFIG", "RESETSTAT"]);
+    let ran = thread::scope(|scope| {
+        let arguments = ["--cluster", "-n", "job", "echo", "ran"];
+        let run = scope.spawn(move || outcome(quorlock_on("run", &urls, &arguments)));
+        wait_until("the slots were read", || {
+            let stats = other.call(&["INFO", "commandstats"]);
+            let stats = String::from_utf8_lossy(stats.bytes());
+            stats.contains("cluster|slots").then_some(())
+        });
+        thread::sleep(Duration::from_millis(50));
+        servers[1].pause();
+        run.join().unwrap()
+    });
+    assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
 }
 
 /// With a long `--wait`, the check would take a second.
