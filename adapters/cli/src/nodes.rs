@@ -16,6 +16,7 @@ use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError}
 
 use crate::args::{NODES, NodeArgs, SHARDS, is_inner};
 use crate::exit::Failed;
+use crate::report::printable;
 
 /// The error if a separator in a password has cut a URL in two.
 const CUT: &str = "write a comma in a password as %2C and a space as %20, because both separate nodes. If no password has \
@@ -295,6 +296,15 @@ impl FromStr for NodeGroup {
         if name.trim().is_empty() || is_url || urls.iter().any(String::is_empty) {
             return Err("write a shard as NAME=URL[,URL]..");
         }
+        // the name decides which keys the shard gets, so a stray character would move keys
+        let name = name.trim();
+        if !name.starts_with(|it: char| it.is_alphanumeric() || it == '_')
+            || printable(name) != name
+        {
+            return Err(
+                "the name of a shard must begin with a letter, a digit or `_`, and must have no invisible characters",
+            );
+        }
         if is_cut(&urls) {
             return Err(CUT);
         }
@@ -309,7 +319,7 @@ impl FromStr for NodeGroup {
             );
         }
         Ok(Self {
-            shard: Some(name.trim().to_owned()),
+            shard: Some(name.to_owned()),
             urls,
             keys: Vec::new(),
         })

@@ -145,3 +145,23 @@ fn what_is_no_shard_is_not_repeated() {
         assert!(told.stderr.contains(words), "{}", told.stderr);
     }
 }
+
+/// With such a name, this host would lock some keys on another shard than the other hosts.
+#[test]
+fn a_stray_character_in_the_name_of_a_shard_is_refused() {
+    for shards in [
+        "\u{feff}eu=a us=b",
+        "eu=a ,us=b",
+        "eu=a \\us=b",
+        "eu=a us=b #ap=c",
+        "eu\u{200b}=a us=b",
+    ] {
+        let mut command = quorlock();
+        command
+            .env("QUORLOCK_SHARDS", shards)
+            .args(["run", "-n", "k", "true"]);
+        let told = outcome(command);
+        assert_eq!(told.code(), 64, "{shards}: {}", told.stderr);
+        assert!(told.stderr.contains("name of a shard"), "{}", told.stderr);
+    }
+}
