@@ -3,7 +3,7 @@
 use core::mem;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -82,8 +82,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     // Forget the signals that the keeper has got so far: the starter may have missed them, so the keeper must pass them on when
     // `quorlock` reports them. Do this before the command runs, or the command could get a signal twice.
     signals.take().for_each(drop);
-    // A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
-    let _ = setpriority_process(None, -10);
+    raise_priority();
     orders.get_ref().set_nonblocking(true)?;
     // closes our copies of the command's output, because a reader waits for all writers to close it
     if let Ok(nothing) = OpenOptions::new().write(true).open("/dev/null") {
@@ -114,6 +113,16 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     keeper.tell(&FromKeeper::Ready);
     let watched = keeper.watch(&alarm);
     watched.inspect_err(|error| keeper.tell(&FromKeeper::Failed(error_number(error))))
+}
+
+/// A higher priority helps on a busy machine, if the user may set it. The command keeps the normal one.
+///
+/// A filter of system calls may kill a process that tries, as systemd does with `SystemCallFilter=~@resources`.
+fn raise_priority() {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    if !status.contains("\nSeccomp:\t2") {
+        let _ = setpriority_process(None, -10);
+    }
 }
 
 /// Starts the starter, and then the witness. So the witness knows no signal that the starter has missed.

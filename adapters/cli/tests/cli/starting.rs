@@ -209,3 +209,30 @@ fn the_command_does_not_start_while_the_job_is_suspended() {
     shell.press("sh start\nsleep 1; echo fg >> order; fg; mv order done\n");
     assert_eq!(shell.marks().wait_for("done"), "fg\ncommand\n");
 }
+
+/// As systemd does with `SystemCallFilter=~@resources`.
+#[test]
+fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() {
+    let source = r"
+        #include <linux/filter.h>
+        #include <linux/seccomp.h>
+        #include <stdlib.h>
+        #include <sys/prctl.h>
+        #include <sys/syscall.h>
+
+        __attribute__((constructor)) static void filter(void) {
+            struct sock_filter steps[] = {
+                BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0),
+                BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_setpriority, 0, 1),
+                BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
+                BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+            };
+            struct sock_fprog program = {4, steps};
+            if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)) abort();
+        }";
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let mut command = run_on(&fleet.urls(), &["key", "echo", "ran"]);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    let ran = outcome(command);
+    assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+}
