@@ -48,10 +48,11 @@ where
 /// A request for several locks: all or none.
 ///
 /// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
-/// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted
-/// and released many times. After the first refusal, the client holds the granted parts for a short time while it waits for
-/// the others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
-/// refusals. It also doubles whenever a single try gets no answer in time. The first try has one second.
+/// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
+/// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
+/// others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
+/// refusals. It also doubles whenever a single try gets no answer in time. The first try has one second. No try gets more than
+/// half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest
@@ -123,7 +124,8 @@ impl MultiRequest {
         self.wait(Some(patience)).await
     }
 
-    /// Tries until all parts are granted, or until one is refused permanently.
+    /// Tries until all parts are granted, or until one is refused permanently. While it waits for a busy part, it does not ask
+    /// for the others, so it may notice such a refusal only later.
     ///
     /// # Errors
     /// The error of the part that is refused; see [`AcquireError`].
