@@ -199,7 +199,7 @@ impl CoreClient {
         self.locks.cx.nodes.problem(node, now)
     }
 
-    /// The greatest risk of a connected node, if any.
+    /// The most serious warning about a node; `None` if there is none, or if the node is not connected.
     #[must_use]
     pub fn warning(&self, node: NodeId) -> Option<Warning> {
         self.locks.cx.nodes.warning(&self.config, node)
@@ -286,7 +286,8 @@ impl CoreClient {
             self.scratch.clear();
             credentials.encode(&mut self.scratch);
             link.session.send(now, NodeRequest::Login, &self.scratch);
-            // A server may not answer a wrong `AUTH` at all (redis #15640). Then this reply takes its place, and it is never `OK`.
+            // Some servers never answer a wrong `AUTH` (redis #15640). Then the client takes the reply to this `TIME` for that
+            // answer. It is not `OK`, so the login fails.
             link.session
                 .send(now, NodeRequest::Lock(CommandId::CLOCK), TIME);
             // `Debug` must not show the password
@@ -363,9 +364,9 @@ impl CoreClient {
         self.locks.extend(now, lock, ttl)
     }
 
-    /// Treats a held lock as expired: the client reports `Lost` and stops renewing the lease. Your own timer may tell the
-    /// application that the lock is lost before you poll the `Extended` of a successful renewal. Call this then, so that the
-    /// client gives the lock up too.
+    /// Treats a held lock as expired: the client reports `Lost` and stops renewing the lease. Call this if a timer of your own
+    /// has already told the application that the lock is lost. A renewal may have succeeded just before, and the client would
+    /// then keep a lock that the application has given up.
     pub fn expire(&mut self, now: Instant, lock: LockId) {
         self.locks.advance(now);
         self.locks

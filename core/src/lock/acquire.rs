@@ -8,7 +8,9 @@
 //!
 //! The pauses are in [`wait`](super::wait), and the reasons of a failure in [`failure`](super::failure). The
 //! [`history`](super::history) decides whether a lost round gets an *immediate retry*: a new round without a pause.
-//! [`split_vote`] decides what happens among rivals, and does not wait for *stragglers*: nodes that answer much later than the
+//!
+//! Among rivals, a round that can't win yet may *keep its grants*: its key stays on the nodes that have granted it, and the next
+//! round takes it over. [`split_vote`] decides that, and does not wait for *stragglers*: nodes that answer much later than the
 //! others. [`deleted_key`](super::deleted_key) delays a grant if the key of the former holder was deleted by hand.
 //!
 //! # Without a script
@@ -74,7 +76,7 @@ pub(crate) struct Acquisition {
     /// `None` without fair queues.
     pub(crate) places: Option<Places>,
     pub(crate) state: State,
-    /// The number of rounds. Answers to earlier rounds decide nothing.
+    /// How many rounds this lock has started. Answers to earlier rounds decide nothing.
     pub(super) attempt: u32,
     /// Nodes that report every release of its keys to this client.
     pub(crate) subscribed_on: NodeSet,
@@ -92,7 +94,7 @@ pub(crate) enum State {
     Queued(u64),
 }
 
-/// What the caller has to do after an acquisition has acted.
+/// What [`Locks`](crate::commands::Locks) has to do after an acquisition has acted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
     /// The acquisition has failed, and has reported that. The lock ends.
@@ -275,7 +277,7 @@ impl Acquisition {
             return Next::Stay;
         }
         if self.request.adopts.is_some() {
-            // an adoption must win in one round, so it waits even for stragglers
+            // An adoption can't keep its grants for a next round, and may need the slow nodes. So forget the stragglers.
             cx.nodes.stragglers = NodeSet::EMPTY;
             cx.nodes.missed_round = NodeSet::EMPTY;
         }
@@ -349,10 +351,12 @@ impl Acquisition {
         self.decide(cx)
     }
 
-    /// Releases and acquires in one step (`handover.lua`) on the `asked` nodes that still need the release, and returns them. The
-    /// script handles one key and ignores fair queues. So this sends only the release and returns no nodes if there are several
-    /// keys, or if the fair queue must decide (a `successor`, or a single try). The caller then sends the acquire. A fair waiter
-    /// that passes the key to its own next round can use the script.
+    /// Sends `handover.lua`, which releases and acquires in one step, to the `asked` nodes that still need the release. Returns
+    /// these nodes; `enter_round` sends an ordinary acquire to the rest.
+    ///
+    /// The script handles one key and ignores fair queues. So this sends only the release, and returns no nodes, if there are
+    /// several keys, or if a fair queue must decide who is next. A fair waiter may use the script to pass the key to its own next
+    /// round.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -457,9 +461,8 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // If a node grants the lock without a message of a release, the holder's key was probably deleted by hand; see
-            // `deleted_key`. Here `SET` has failed, but a late success of `ZADD` would look like such a grant. So stop watching
-            // this node.
+            // `SET` has failed, but its `ZADD` may still succeed. If that reply comes after the round, it looks like a grant, and
+            // `deleted_key` would conclude that the holder's key was deleted by hand. So forget that this node had a holder.
             self.forget_holder_on(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
@@ -468,8 +471,8 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // A node leaves `supports_set` when it permanently refuses a `TIME`, even that of another lock. Then this success does
-            // not count, and we ask the node by script.
+            // A success counts only if the node is still in `supports_set`. It may have left since we asked, by permanently
+            // refusing a `TIME` of any lock. Then we ask it by script.
             Ok(is_done) => !is_done || !cx.nodes.supports_set.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
@@ -578,7 +581,7 @@ impl Acquisition {
                 }
             }
             Ok(AcquireReply::Granted) => return Vote::Granted,
-            Ok(AcquireReply::DeadlinePassed) => (Vote::Declined, Problem::DeadlinePassed),
+            Ok(AcquireReply::DeadlinePassed) => (Vote::FailedWithoutKey, Problem::DeadlinePassed),
             Ok(AcquireReply::HeldByOther(None)) if self.request.adopts.is_some() => {
                 (Vote::Contended, Problem::NothingToAdopt)
             }
@@ -588,9 +591,9 @@ impl Acquisition {
                 }
                 (Vote::Contended, Problem::Held(left))
             }
-            Ok(AcquireReply::NotArmed) => return Vote::Declined,
+            Ok(AcquireReply::NotArmed) => return Vote::FailedWithoutKey,
             Ok(AcquireReply::NotNext(left)) => (Vote::Contended, Problem::NotNext(left)),
-            Ok(AcquireReply::TokenTooHigh) => (Vote::Declined, Problem::TokenTooHigh),
+            Ok(AcquireReply::TokenTooHigh) => (Vote::FailedWithoutKey, Problem::TokenTooHigh),
             Ok(AcquireReply::TokenTooLow(counter)) => {
                 let pending = match self.state {
                     State::Acquiring(round) => Some(round),
@@ -603,7 +606,7 @@ impl Acquisition {
                 {
                     (Vote::TokenTooLow, Problem::TokenTooLow)
                 } else {
-                    (Vote::Declined, Problem::CounterAhead)
+                    (Vote::FailedWithoutKey, Problem::CounterAhead)
                 }
             }
             // the node has the key, and gets a release at the end of the round or the lease
@@ -611,10 +614,10 @@ impl Acquisition {
                 (Vote::Failed, Problem::TooFewReplicas { got, wanted })
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
-            Err(CommandError::NotSent(problem)) => (Vote::Declined, problem),
+            Err(CommandError::NotSent(problem)) => (Vote::FailedWithoutKey, problem),
             // The node has not set our key, so it needs no release. It might answer every release with the same error.
             Err(CommandError::Refused(error)) if error.precedes_write(&self.request.keys) => {
-                (Vote::Declined, Problem::Server(error))
+                (Vote::FailedWithoutKey, Problem::Server(error))
             }
             Err(CommandError::Refused(error)) => (Vote::Failed, Problem::Server(error)),
         };
@@ -685,7 +688,7 @@ impl Acquisition {
         let State::Acquiring(round) = &mut self.state else {
             return Next::Stay;
         };
-        // fair queues decide which of their waiters goes on, and a lock is adopted in a single round
+        // fair queues decide which of their waiters goes on, and an adoption gives its grants back after each lost round
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
@@ -765,7 +768,8 @@ impl Acquisition {
         cx.learn_from(&round);
         self.waits_since = cx.now;
         let history = self.history_mut();
-        // on a slow network, short pauses cost up to a quarter of the grants, even if only waiters without votes make them
+        // If we got some votes, we may have split them with a rival. On a slow network, assume that even without votes: in the
+        // simulation, short pauses there cost up to a quarter of the throughput.
         let is_slow = cx.round_took > cx.round_time();
         history
             .contention
@@ -802,9 +806,9 @@ impl Acquisition {
             return self.lose_round(cx, round);
         }
         self.release_round(cx, &round, false);
-        // Normally the error describes this round, and nodes that have not answered count as failed. A round that is younger than
-        // `stall_after` may have few answers, so describe the previous round instead. If there is none, describe this one, but
-        // blame no silent node if it `was_short`.
+        // Choose the round that the error describes. Normally it is this one, with silent nodes counted as failed. If it is
+        // younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is none and
+        // this round `was_short`, use this one without counting silent nodes as failed.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -907,7 +911,7 @@ impl Acquisition {
     /// soon as a quorum votes.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
-        let grants = cx.nodes.eligible.contains(node);
+        let is_eligible = cx.nodes.eligible.contains(node);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
                 self.on_voter_change(cx, node)
@@ -919,13 +923,13 @@ impl Acquisition {
                 let problem = cx.nodes.problem(node, cx.now);
                 if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
                     plan.at = cx.now;
-                } else if !grants && let Some(round) = self.latest_round() {
+                } else if !is_eligible && let Some(round) = self.latest_round() {
                     // the error must name this node too
                     round.count(node, Vote::Failed);
                 }
                 Next::Stay
             }
-            State::BackingOff(plan) if grants && !plan.blocked_on.is_empty() => {
+            State::BackingOff(plan) if is_eligible && !plan.blocked_on.is_empty() => {
                 let blocked_on = plan.blocked_on;
                 self.on_voter_back(cx, blocked_on);
                 Next::Stay
@@ -946,8 +950,8 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // Ask a new node only if a quorum is connected and trusted, so that the node's clock has been compared with others. Nodes
-        // that have stalled since we asked them still count towards that quorum.
+        // `follow_nodes` asks further nodes only if `trusted` is a quorum, because only then have their clocks been compared with
+        // others. `trusted` has the eligible nodes, and those that we have asked and that have only stalled since.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.eligible.union(stalled.collect());

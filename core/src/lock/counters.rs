@@ -45,8 +45,9 @@ impl Counters {
         self.highest = self.highest.max(counter);
     }
 
-    /// A node has refused our token, and has reported its counter. Returns false if the lock ignores this counter, because it is far
-    /// ahead of the clocks and the other nodes must not follow it. `open` is the open round, if there is one.
+    /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
+    /// counter instead. That happens only to a counter that is far ahead of the clocks: if the token of the `pending` round
+    /// already exceeds its `high_counter` or, without such a counter, if we have lowered our token since the last pause.
     pub(super) fn follow(
         &mut self,
         cx: &Context,
@@ -101,14 +102,15 @@ impl Counters {
     }
 
     /// The counter that the next token must exceed when counters are far ahead of the clocks. `None` unless at least two nodes
-    /// have such counters, and no quorum is possible without these nodes. One node may be wrong, so this ignores a counter that
-    /// is more than [`longest_lead`] above `needed`.
+    /// have such counters, and no quorum is possible without these nodes. The token must exceed enough counters for a quorum
+    /// (`must_exceed`). A counter that is more than [`longest_lead`] above that may come from one faulty node, so this ignores
+    /// it.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);
         let spare_nodes = group.voters.len().saturating_sub(group.needed);
-        let needed = counters.clone().nth(spare_nodes.max(1))?;
-        let limit = needed.saturating_add(longest_lead(cx.config.max_ttl));
+        let must_exceed = counters.clone().nth(spare_nodes.max(1))?;
+        let limit = must_exceed.saturating_add(longest_lead(cx.config.max_ttl));
         // also use `highest`: it has our own granted tokens, and the counters that are no longer far ahead of the clocks
         let known = counters.chain(self.highest).filter(|it| *it <= limit);
         known.chain(self.floor).max()

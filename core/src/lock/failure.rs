@@ -35,7 +35,8 @@ impl Acquisition {
         Next::Failed
     }
 
-    /// A round may look contended although an outage made it fail. Then this returns the problems of the nodes.
+    /// Returns the problems of the nodes if a round that looks `Contended` should be reported as `Unreachable`. Either each
+    /// quorum needs a node that has lately had too few replicas, or this is an adoption that a quorum may still grant.
     fn outage(&self, cx: &Context, round: &Round) -> Option<Vec<(NodeId, Problem)>> {
         let unreplicated = self.history().unreplicated.iter();
         let recent = unreplicated.filter(|it| cx.now < it.at + REPLICA_OUTAGE);

@@ -29,9 +29,10 @@ pub enum Fairness {
     /// [`Config::max_handovers`](crate::Config::max_handovers) has no effect. A single try does not get a lock that another
     /// client waits for.
     ///
-    /// The order depends on how well the clients know the servers' time, and is lost if nodes lose their queues. A waiter gets its
-    /// place only when the lock before it in its own client ends. So it can be overtaken once if the key of that lock is deleted, or
-    /// if its release must be sent again. Mutual exclusion does not depend on the order.
+    /// The order is only as exact as the clients' estimate of the servers' time, and is lost if nodes lose their queues. Of one
+    /// client's waiters for a key, only the first has a place. The next one gets its place with the release of the lock before
+    /// it. So another client can overtake it once if that lock's key is deleted, or if the release must be sent again. Mutual
+    /// exclusion does not depend on the order.
     Queue {
         /// How long a place in the queue lasts: at least 10 ms, and on the nodes at most 49 days. The waiter renews its place two
         /// to four times in each `place_ttl`. A crashed client can hold up the others for this long.

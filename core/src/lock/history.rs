@@ -34,9 +34,9 @@ pub(crate) struct History {
     pub(super) counters: Counters,
     /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
     pub(super) immediate_retries: u32,
-    /// Nodes that have granted the lock since the last pause. They are alive, so a split vote may wait for them even if they are
-    /// stragglers. In an adoption, or after a round has kept its grants, any answer except an error adds the node: its next
-    /// refusal may show that the lock must give up.
+    /// Nodes that have shown since the last pause that they are alive. A split vote may wait for them even if they are
+    /// stragglers. Normally only a grant shows that. In an adoption, or after a round has kept its grants, any answer except an
+    /// error counts, because the node's next refusal may tell the lock to give up.
     pub(super) known_alive: NodeSet,
 }
 

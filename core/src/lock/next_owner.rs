@@ -10,9 +10,9 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// A mark that is sent late still lasts this long, or three quarters of the `span` passed to `finish` if that is less. Other
-/// clients that wait for the job check for the mark only once a second, or twice per `span`. If they miss it, they run the job
-/// again.
+/// The shortest lease of a mark, even if it is sent just before its end. If three quarters of the `span` of `finish` are less,
+/// that is the minimum. Other clients that wait for the job check for the mark only once a second, or twice per `span`. If they
+/// miss it, they run the job again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// If too few nodes confirm a mark, the caller can check for it with `inspect`. That may take this long.
@@ -167,8 +167,8 @@ impl NextOwner {
         }
     }
 
-    /// The nodes whose replicas have not confirmed the mark. If it is too late for the caller to inspect the mark, also the
-    /// `targets` that have not confirmed it themselves.
+    /// The nodes where the mark is in doubt: those whose replicas have not confirmed it. If the application has no time left to
+    /// check the mark with `inspect`, the `targets` that have not confirmed it count too.
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now + READ_BACK) {
             self.unreplicated

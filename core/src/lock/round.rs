@@ -108,7 +108,7 @@ pub(crate) enum Vote {
     /// Another owner has the key, another waiter is ahead, or the lock to adopt is gone.
     Contended,
     /// This command has certainly not set our key, and the reason is not another owner.
-    Declined,
+    FailedWithoutKey,
     Failed,
     Granted,
     /// The node refuses our token, because its counter is not lower.
@@ -227,11 +227,13 @@ impl Round {
         self.awaited.remove(node);
         match vote {
             // no `SET` or earlier script can have left our key there
-            Vote::Declined if !self.asked_with_set.union(self.asked_twice).contains(node) => {
+            Vote::FailedWithoutKey
+                if !self.asked_with_set.union(self.asked_twice).contains(node) =>
+            {
                 self.asked.remove(node);
                 self.failed.insert(node)
             }
-            Vote::Declined | Vote::Failed => self.failed.insert(node),
+            Vote::FailedWithoutKey | Vote::Failed => self.failed.insert(node),
             Vote::Granted => self.granted.insert(node),
             Vote::Contended => self.contended.insert(node),
             Vote::TokenTooLow => {

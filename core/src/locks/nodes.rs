@@ -37,11 +37,15 @@ impl Locks {
         let is_cluster = self.cx.topology.is_cluster();
         if matches!(state, NodeState::Stalled) && self.cx.nodes.info(node).is_none() && !is_cluster
         {
-            // a stalled node counts as connected, and this one may be the server of another node
+            // Ignore `Stalled` for a node that is not ready yet. It would count as connected before we have checked that no other
+            // node is the same server.
             return;
         }
         if let NodeState::Ready(info) = &state
-            && let Some(problem) = self.cx.nodes.second_vote(now, &self.cx.config, node, info)
+            && let Some(problem) = self
+                .cx
+                .nodes
+                .duplicate_server(now, &self.cx.config, node, info)
         {
             state = NodeState::Down(problem);
         }

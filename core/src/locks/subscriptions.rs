@@ -14,8 +14,8 @@
 //! No message is sent when a lease expires. For that, a lock has its timer.
 //!
 //! A lock of several keys gets the messages of all its keys. A node counts only if we are subscribed there for every key;
-//! otherwise we could miss a release. If a key has many listeners, a lock that waits for a latch stops listening. It subscribes
-//! again after its next lost round.
+//! otherwise we could miss a release. If many of our locks listen to one key, a lock that waits for a latch stops listening. It
+//! subscribes again after its next lost round.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -77,14 +77,14 @@ impl KeyQueues {
     /// Subscribes to the channel of a key on every node that supports it and has no subscription yet. Returns true if there was
     /// such a node.
     fn subscribe_queue(&mut self, locks: &mut Table, cx: &mut Context, id: Id) -> bool {
-        let has_capacity = self.subscribed.len() < cx.config.limits.channels;
+        let is_below_limit = self.subscribed.len() < cx.config.limits.channels;
         if self.ask_refusing_at <= cx.now {
             self.refusing = NodeSet::EMPTY;
         }
         let Some(queue) = self.queues.get_mut(id) else {
             return false;
         };
-        if !self.subscribed.contains(&id) && !has_capacity {
+        if !self.subscribed.contains(&id) && !is_below_limit {
             return false;
         }
         let keys = queue.key.clone().into();
@@ -125,9 +125,9 @@ impl KeyQueues {
         });
     }
 
-    /// A connection is established. If the node can send messages, renews the subscriptions that a lock needs. A huge message
-    /// ends a connection, so a client that only holds the key must not subscribe again. A client that also waits for a key still
-    /// subscribes, and such messages can keep it from renewing its locks.
+    /// Subscribes again on a new connection, but only to keys for which a lock waits. A huge message ends a connection. If a
+    /// client that only holds the key subscribed again, such messages could keep it from renewing its locks. A client that also
+    /// waits for a key still has this risk.
     pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.can_push().contains(node) {
             self.refusing.remove(node);

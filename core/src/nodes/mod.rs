@@ -494,7 +494,7 @@ impl Nodes {
 
     /// The problem if a new connection leads to the server of another node: that server would vote twice, also on renewals. This
     /// includes nodes that have disconnected lately, because their votes may still count.
-    pub(crate) fn second_vote(
+    pub(crate) fn duplicate_server(
         &self,
         now: Instant,
         config: &Config,

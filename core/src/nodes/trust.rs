@@ -149,8 +149,8 @@ impl Nodes {
         is_checked
     }
 
-    /// Sends `arm.lua`. An armed node says so. Any other node starts its quarantine, or becomes armed if that is over. A node
-    /// with another longest lease changes nothing.
+    /// Sends `arm.lua`. If the node is armed, the script only reports that. Otherwise it starts the node's quarantine, or arms
+    /// the node if that is over. If the node has stored another `max_ttl`, the script changes nothing.
     fn ask_to_arm(&mut self, node: NodeId, use_eval: bool, commands: &mut VecDeque<Command>) {
         self.set_trust(node, Trust::Arming);
         let keys = Bytes::from_static(ARMED_KEY).into();
@@ -254,9 +254,9 @@ impl Nodes {
         self.timers.set(node.index(), term.until);
     }
 
-    fn exclude(&mut self, node: NodeId, problem: Problem, next_round_at: Instant) {
+    fn exclude(&mut self, node: NodeId, problem: Problem, check_again_at: Instant) {
         self.set_trust(node, Trust::Excluded(problem));
-        self.timers.set(node.index(), next_round_at);
+        self.timers.set(node.index(), check_again_at);
     }
 }
 
