@@ -128,8 +128,11 @@ async fn take_away(
     if kept.is_none() && former.holder == Holder::Free {
         complain("the lock was free already");
     }
+    let is_new_holder = |stored: &StoredLock| matches!(&status.holder, Holder::Held { owner, .. } if stored.owner.as_ref() == Some(owner));
     for (name, stored) in &status.nodes {
-        let has_refused = kept.is_none() && has_old_key(former, stored);
+        let has_refused = kept.is_none()
+            && has_old_key(former, stored)
+            && !stored.as_ref().is_ok_and(is_new_holder);
         if has_refused || stored.is_err() {
             complain(format!(
                 "{name} may still have the key: check it later with `quorlock status`"
@@ -246,10 +249,10 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
     })
 }
 
-/// Whether a node still has a key that `unlock` should have removed. New keys are those of waiters that compete for the lock.
+/// Whether a node has the key of an owner that `former` has shown. New keys are those of waiters that compete for the lock.
 fn has_old_key(former: &LockStatus, now: &Result<StoredLock, CommandError>) -> bool {
-    let owner = now.as_ref().ok().and_then(|it| it.owner.as_ref());
-    owner.is_some_and(|owner| former.blockers().contains(owner))
+    let owner = |it: &Result<StoredLock, _>| it.as_ref().ok()?.owner.clone();
+    owner(now).is_some() && former.nodes.iter().any(|(_, old)| owner(old) == owner(now))
 }
 
 fn votes(nodes: &[NodeStatus]) -> usize {
@@ -349,18 +352,17 @@ mod tests {
     /// One of four nodes is silent, and another one has a key after `unlock`.
     #[test]
     fn the_key_of_a_waiter_does_not_make_unlock_fail() {
-        let status = |holder, owners: [Option<&str>; 3]| {
+        let status = |holder, owners: [Option<&'static str>; 3]| {
             let stored = owners.map(|owner| {
-                let (owner, left) = (owner.map(|it| Bytes::from(it.to_owned())), None);
+                let (owner, left) = (owner.map(Bytes::from), None);
                 (String::new(), Ok(StoredLock { owner, left }))
             });
             let mut nodes = of_one_node(Holder::Unknown).nodes;
             nodes.extend(stored);
             LockStatus { holder, nodes }
         };
-        let mark = Owner::DONE.to_string();
-        let former = status(Holder::Done(Duration::MAX), [Some(&mark); 3]);
-        for (owner, is_kept) in [("waiter", false), (&mark, true)] {
+        let former = status(Holder::Done(Duration::MAX), [Some("mark"); 3]);
+        for (owner, is_kept) in [("waiter", false), ("mark", true)] {
             let now = status(Holder::Unknown, [Some(owner), None, None]);
             assert_eq!(why_kept(&former, &now, 3).is_some(), is_kept, "{owner}");
         }

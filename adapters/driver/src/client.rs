@@ -23,8 +23,8 @@ use crate::shared::{ClientState, Handle};
 /// How long `inspect` and `unlock` wait for a connection that the client has just begun.
 const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
 
-/// How long `unlock` waits for the repair that a holder may have started just before its key was deleted.
-const REPAIR_TIME: Duration = Duration::from_millis(200);
+/// How long `unlock` waits for the commands that another client has on their way to the nodes.
+const IN_TRANSIT: Duration = Duration::from_millis(200);
 
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
@@ -141,7 +141,11 @@ impl Client {
     /// Takes a lock away from its holder, for example because the holder is dead. Also removes the mark of a [`job`](Self::job)
     /// that is done. A holder that is alive notices this at its next renewal, and may act until then. Returns the state of the
     /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
-    /// node. Then this method deletes the holder's key again after 200 ms, because the holder may have put it back.
+    /// node.
+    ///
+    /// If a node has not answered, or has a key of another owner, this looks again after 200 ms. The holder may have put its key
+    /// back, and the other owner may be a new holder. A client that is farther away than that can be misjudged. So can a new
+    /// holder if too few nodes have answered to tell who holds the lock.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -152,9 +156,9 @@ impl Client {
         self.unlock_owners(key, &found).await
     }
 
-    /// Like [`unlock`](Self::unlock), but only for the [`blockers`](LockStatus::blockers) that [`inspect`](Self::inspect) has
-    /// `found`. A client that has got the lock since then keeps it. But all marks have the same owner: if `found` shows a mark,
-    /// this also removes the mark of a later run.
+    /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has got
+    /// the lock since then keeps it. But all marks have the same owner: if `found` shows a mark, this also removes the mark of a
+    /// later run.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -164,29 +168,31 @@ impl Client {
         found: &LockStatus,
     ) -> Result<LockStatus, RequestError> {
         let key = owned(key);
-        let remove = |owner: &Bytes| {
+        let remove = |owner: Owner| {
             let state = &self.handle.state;
-            Owner::from_text(owner).map_or(Ok(()), |owner| {
-                state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))
-            })
+            state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))
         };
-        found.blockers().into_iter().try_for_each(remove)?;
+        // The nodes are read at different times. If a quorum has shown no owner or another one, an owner on the other nodes may
+        // have got the lock meanwhile.
+        let is_unclear = matches!(found.holder, Holder::Blocked(_) | Holder::Unknown);
+        let may_be_new = |it: Owner| !is_unclear && it != Owner::DONE && !found.is_held_by(it);
+        let mut owners = found.owners();
+        let mut old = owners.iter().copied().filter(|it| !may_be_new(*it));
+        old.try_for_each(remove)?;
         let status = self.inspect(&key).await?;
-        let Holder::Held { owner, .. } = &found.holder else {
-            return Ok(status);
-        };
-        let is_gone = |it: &StoredLock| it.owner.as_ref() != Some(owner);
-        if status
-            .nodes
-            .iter()
-            .all(|(_, it)| it.as_ref().is_ok_and(is_gone))
-        {
+
+        // The key is deleted at different times too. A renewal in between may win, and repair the nodes that were first.
+        // Together with a node that has kept the key, they can be a quorum.
+        let (left, has_errors) = (status.owners(), status.nodes.iter().any(|it| it.1.is_err()));
+        // a mark that is there now may be that of a later run
+        owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
+        if owners.is_empty() {
             return Ok(status);
         }
-        // The nodes delete the key at different times. A renewal in between may win, and repair the nodes that were first.
-        // Together with a node that has kept the key, they can be a quorum.
-        self.wait_while(REPAIR_TIME, |_| true).await;
-        remove(owner)?;
+        self.wait_while(IN_TRANSIT, |_| true).await;
+        let status = self.inspect(&key).await?;
+        owners.retain(|it| !(may_be_new(*it) && status.is_held_by(*it)));
+        owners.into_iter().try_for_each(remove)?;
         self.inspect(&key).await
     }
 
@@ -463,20 +469,16 @@ pub struct LockStatus {
 }
 
 impl LockStatus {
-    /// The stored values that keep other clients from taking the lock, and a mark on any node. If the lock is free, done or held,
-    /// other owners on a few nodes do not count: they may belong to a client that has got the lock while the nodes were read.
-    #[must_use]
-    pub fn blockers(&self) -> HashSet<&Bytes> {
-        let blocks = |stored: &&Bytes| match &self.holder {
-            Holder::Blocked(_) | Holder::Unknown => true,
-            Holder::Held { owner, .. } if owner == *stored => true,
-            Holder::Done(_) | Holder::Free | Holder::Held { .. } => {
-                **stored == Owner::DONE.text()[..]
-            }
-        };
-        let stored = self.nodes.iter();
-        let stored = stored.filter_map(|(_, it)| it.as_ref().ok()?.owner.as_ref());
-        stored.filter(blocks).collect()
+    /// The owners on all nodes. Values that are not from quorlock are left out.
+    fn owners(&self) -> HashSet<Owner> {
+        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+        stored
+            .filter_map(|it| Owner::from_text(it.owner.as_ref()?))
+            .collect()
+    }
+
+    fn is_held_by(&self, other: Owner) -> bool {
+        matches!(&self.holder, Holder::Held { owner, .. } if *owner == other.text()[..])
     }
 }
 

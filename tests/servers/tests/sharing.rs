@@ -306,6 +306,20 @@ fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
     assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
 }
 
+/// Such a key blocks the lock if one of the other nodes can't vote.
+#[test]
+fn unlock_deletes_a_key_that_is_left_on_one_node() {
+    let fleet = Fleet::start(3);
+    let holder = block_on(client(&fleet).lock("job").auto_extend(false).acquire()).unwrap();
+    wait_for_all_nodes(&fleet, &holder);
+    for server in fleet.iter().skip(1) {
+        Connection::to(server).call(&["DEL", "job"]);
+    }
+    block_on(client(&fleet).unlock("job")).unwrap();
+    let exists = Connection::to(&fleet[0]).call(&["EXISTS", "job"]);
+    assert_eq!(exists.value().as_int(), Some(0));
+}
+
 /// The operator can't reach the last node. The test repairs the first one, as the holder does after a renewal.
 #[test]
 fn unlock_deletes_a_key_that_the_holder_has_put_back() {
