@@ -57,7 +57,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
             for node in client.nodes() {
                 if let Some(warning @ Warning::InCluster) = node.warning {
                     complain(format_args!("{}: {warning}", node.name));
-                    exit = Exit::UNAVAILABLE;
+                    let why = "it shows only its own keys".to_owned();
+                    unread.entry(node.name.clone()).or_insert(why);
                 }
                 // such a node may have forgotten a lock whose holder still acts
                 if let Some(problem @ Problem::Quarantined(_)) = node.problem {
@@ -88,7 +89,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                         Ok(status) => status,
                         Err(error) => {
                             // a program may allow longer keys than this command
-                            complain(format_args!("a lock is left out: {error}"));
+                            let start = text(key.get(..60).unwrap_or(key));
+                            complain(format_args!("the lock `{start}..` is left out: {error}"));
                             exit = Exit::UNAVAILABLE;
                             continue;
                         }

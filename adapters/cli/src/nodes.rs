@@ -16,7 +16,6 @@ use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError}
 
 use crate::args::{NODES, NodeArgs, SHARDS, is_inner};
 use crate::exit::Failed;
-use crate::report::printable;
 
 /// The error if a separator in a password has cut a URL in two.
 const CUT: &str = "write a comma in a password as %2C and a space as %20, because both separate nodes. If no password has \
@@ -298,11 +297,9 @@ impl FromStr for NodeGroup {
         }
         // the name decides which keys the shard gets, so a stray character would move keys
         let name = name.trim();
-        if !name.starts_with(|it: char| it.is_alphanumeric() || it == '_')
-            || printable(name) != name
-        {
+        if name.contains([',', ';', '#']) || name.escape_debug().ne(name.chars()) {
             return Err(
-                "the name of a shard must begin with a letter, a digit or `_`, and must have no invisible characters",
+                "the name of a shard has an invisible character, a quote or one of , ; # \\: remove it",
             );
         }
         if is_cut(&urls) {

@@ -222,7 +222,7 @@ async fn check_seeds(
     secrets: &Secrets,
     groups: &[NodeGroup],
 ) -> Result<(), Failed> {
-    // a shorter limit would turn the check off without a word
+    // with a shorter limit, even near seeds may not answer in time
     let wait = Some(args.wait().max(SEEDS * 4)).filter(|_| !args.wait().is_zero());
     let spans = [wait, args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
     let limit = spans

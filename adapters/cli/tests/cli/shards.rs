@@ -152,6 +152,7 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
     for shards in [
         "\u{feff}eu=a us=b",
         "eu=a ,us=b",
+        "eu=a us\"=b",
         "eu=a \\us=b",
         "eu=a us=b #ap=c",
         "eu\u{200b}=a us=b",
@@ -164,4 +165,10 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
         assert_eq!(told.code(), 64, "{shards}: {}", told.stderr);
         assert!(told.stderr.contains("name of a shard"), "{}", told.stderr);
     }
+    // combining marks are no stray characters
+    let fleet = Fleet::start(1);
+    let mut command = quorlock();
+    let shard = format!("दिल्ली={}", fleet[0].url());
+    command.args(["status", "--restart-check=off", "--shard", &shard]);
+    assert_eq!(outcome(command).code(), 0);
 }
