@@ -52,11 +52,16 @@ impl Contention {
 
     /// A round is lost. If a message has started it, there is at least one rival.
     ///
-    /// The pause grows further only if the waiter `may_split_votes`. Otherwise it was only too slow, and a longer pause would let
-    /// each new waiter overtake it.
+    /// The pause grows only if the waiter `may_split_votes`. Otherwise it was too slow, so its pause gets shorter. With a long
+    /// pause, each new waiter would overtake it.
     pub(crate) fn on_loss(&mut self, may_split_votes: bool) {
         if core::mem::take(&mut self.woken) {
-            self.rivals = (self.rivals + u32::from(may_split_votes)).clamp(1, MAX_RIVALS);
+            let rivals = if may_split_votes {
+                self.rivals + 1
+            } else {
+                self.rivals / 2
+            };
+            self.rivals = rivals.clamp(1, MAX_RIVALS);
         }
     }
 }
@@ -83,6 +88,16 @@ mod tests {
         }
         contention.on_win();
         assert_eq!(contention.wake(), MAX_RIVALS / 2);
+    }
+
+    /// A client expects the most rivals after its turn. It must not stay behind all new waiters.
+    #[test]
+    fn a_waiter_that_is_too_slow_makes_room_for_fewer() {
+        let mut contention = Contention::MOST;
+        for rivals in [8, 4, 2, 1, 1] {
+            assert_eq!(contention.wake(), rivals);
+            contention.on_loss(false);
+        }
     }
 
     #[test]
