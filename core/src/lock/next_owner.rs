@@ -172,8 +172,7 @@ impl NextOwner {
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now + READ_BACK) {
             self.unreplicated
-        } else if self.shortest.is_zero() {
-            // this is no mark, or one of no length
+        } else if !self.is_mark() {
             NodeSet::EMPTY
         } else {
             self.unreplicated.union(targets.difference(self.given))

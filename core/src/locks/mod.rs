@@ -220,7 +220,7 @@ impl Locks {
     }
 
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
-    /// If the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
+    /// If `span` is zero, or the lock was lost or has several keys, this is an ordinary [`release`](Self::release).
     ///
     /// If too few nodes answer, `Released` waits until the mark would end, but at most for 10 s and at least for
     /// `release_timeout`. It never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond
@@ -239,7 +239,7 @@ impl Locks {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
-        let leaves_mark = lease.is_held && !lease.keys.are_several();
+        let leaves_mark = lease.is_held && !lease.keys.are_several() && !span.is_zero();
         self.end(lock.0, true, leaves_mark.then(|| self.cx.now + span));
         Ok(())
     }
@@ -670,8 +670,8 @@ impl Locks {
         let timeout = match done_until {
             // `Config::release_timeout` is at least `Replication::disk_delay`. A mark uses the plain setting, because a longer
             // wait could accept an answer after the mark has expired. `mark_done` extends the wait as far as is safe.
-            Some(until) if until > self.cx.now => self.cx.config.timing.release_timeout,
-            Some(_) | None => self.cx.config.release_timeout(),
+            Some(_) => self.cx.config.timing.release_timeout,
+            None => self.cx.config.release_timeout(),
         };
         let report_by = report.then(|| self.cx.now + timeout);
         let mut was_too_late = false;

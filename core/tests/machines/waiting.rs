@@ -494,6 +494,22 @@ fn a_head_start_outlasts_a_subscription_that_ends_at_once() {
     assert!(asks_by(&mut world, 122));
 }
 
+/// A job without an interval ends like this. Its client must not keep the key from all others.
+#[test]
+fn a_finish_without_a_mark_ends_a_turn_too() {
+    let mut world = after_a_rival();
+    let acquire = world.command(Operation::Acquire);
+    world.now += Duration::from_micros(100);
+    world.answer(0, &acquire, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.acquire(Wait::Forever);
+    world.run_to(120);
+    world.set.finish(world.now, lock, Duration::ZERO).unwrap();
+    world.command(Operation::Release);
+    world.no_command();
+    assert!(asks_by(&mut world, 122));
+}
+
 #[test]
 fn no_handover_follows_the_end_of_a_turn() {
     let mut world = after_a_rival();
