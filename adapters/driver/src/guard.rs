@@ -87,7 +87,8 @@ impl Guard {
     }
 
     /// Releases the lock, but keeps all clients from acquiring it for `span`, because its job is done.
-    /// [`Client::job`](crate::Client::job) calls this for you. A lock that is lost, or has several keys, is only released.
+    /// [`Client::job`](crate::Client::job) calls this for you. A lock that is known to be lost, or has several keys, is only
+    /// released. A mark lasts at most [`Ttl::MAX`](quorlock_core::Ttl::MAX), about 49 days.
     ///
     /// If too few nodes answer, this waits until the mark would end, but at most for 10 s and at least for `release_timeout`. It
     /// never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond the end of `span`.

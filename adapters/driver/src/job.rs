@@ -44,7 +44,7 @@ pub struct Job {
 pub enum JobRun<T, E> {
     /// It ran here and succeeded.
     Done(T),
-    /// Another host has done it. The job may run again after this time.
+    /// This or another host has done it already. The job may run again after this time.
     DoneElsewhere(Duration),
     /// It ran here and succeeded, but too few nodes have recorded that while the lock was held, or this host could not check
     /// it. So another host may run it again, or may have done so already.
@@ -144,7 +144,7 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "dropping the guard lets the next host try"]
 pub enum JobTurn {
-    /// Another host has done it. The job may run again after this time.
+    /// This or another host has done it already. The job may run again after this time.
     DoneElsewhere(Duration),
     /// This host. Run the job, and then call [`Job::end`].
     Mine(Guard),
@@ -246,7 +246,7 @@ impl Job {
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
-    /// before it gives up.
+    /// before it gives up. With a `patience` of zero, it takes as long as a single try: up to 5 s by default.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
     /// [`wait_while_running`](Self::wait_while_running).
