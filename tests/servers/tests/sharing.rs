@@ -14,12 +14,13 @@ use std::thread;
 use std::time::{Instant, SystemTime};
 
 use futures_lite::future::block_on;
+use quorlock_core::{ClientId, Owner};
 use quorlock_driver::{
     AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Replication, Ticket,
 };
 use quorlock_groups::Semaphore;
 use quorlock_tests::conformance::wait_until;
-use quorlock_tests::connection::Connection;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server, calls};
@@ -306,18 +307,20 @@ fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
     assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
 }
 
+/// Gives the lock `job` on this server to an owner that does not renew it. Returns false if the key exists.
+fn put_key(server: &Server) -> bool {
+    let owner = Owner::new(ClientId::from_random([1; 16]), 1).to_string();
+    let reply = Connection::to(server).call(&["SET", "job", &owner, "NX"]);
+    reply.value().as_bytes().is_some()
+}
+
 /// Such a key blocks the lock if one of the other nodes can't vote.
 #[test]
 fn unlock_deletes_a_key_that_is_left_on_one_node() {
     let fleet = Fleet::start(3);
-    let holder = block_on(client(&fleet).lock("job").auto_extend(false).acquire()).unwrap();
-    wait_for_all_nodes(&fleet, &holder);
-    for server in fleet.iter().skip(1) {
-        Connection::to(server).call(&["DEL", "job"]);
-    }
+    assert!(put_key(&fleet[0]));
     block_on(client(&fleet).unlock("job")).unwrap();
-    let exists = Connection::to(&fleet[0]).call(&["EXISTS", "job"]);
-    assert_eq!(exists.value().as_int(), Some(0));
+    assert!(keys(&fleet[0]).is_empty());
 }
 
 /// The operator can't reach the last node. The test repairs the first one, as the holder does after a renewal.
@@ -325,21 +328,16 @@ fn unlock_deletes_a_key_that_is_left_on_one_node() {
 fn unlock_deletes_a_key_that_the_holder_has_put_back() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);
-    let holder = block_on(client(&fleet).lock("job").auto_extend(false).acquire()).unwrap();
-    wait_for_all_nodes(&fleet, &holder);
+    assert!(fleet.iter().all(put_key));
     let mut urls = fleet.urls();
     urls[2] = format!("redis://127.0.0.1:{}", ports::free());
     let builder = deployed(quorlock_tokio::builder());
     let operator = builder.nodes(urls).unwrap().build().unwrap();
-    let (mut first, owner) = (Connection::to(&fleet[0]), holder.owner().to_string());
     thread::scope(|scope| {
         scope.spawn(|| block_on(operator.unlock("job")).unwrap());
-        wait_until("the key is put back", || {
-            let reply = first.call(&["SET", "job", &owner, "NX", "PX", "10000"]);
-            reply.value().as_bytes().is_some()
-        });
+        wait_until("the key is put back", || put_key(&fleet[0]));
     });
-    assert_eq!(first.call(&["EXISTS", "job"]).value().as_int(), Some(0));
+    assert!(keys(&fleet[0]).is_empty());
 }
 
 #[test]
