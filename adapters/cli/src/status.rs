@@ -219,14 +219,13 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
         .iter()
         .filter(|(_, it)| has_old_key(former, it))
         .count();
-    let answers = now.nodes.iter().filter(|(_, it)| it.is_ok()).count();
-    let is_kept = match (&former.holder, &now.holder) {
-        (_, Holder::Free) => false,
-        (_, Holder::Blocked(_)) => old_keys > 0,
-        (Holder::Unknown, _) | (Holder::Done(_), Holder::Done(_)) => true,
-        (_, Holder::Unknown) => answers - old_keys < needed,
-        (Holder::Held { owner, .. }, Holder::Held { owner: now, .. }) => owner == now,
-        (Holder::Blocked(_) | Holder::Free | Holder::Done(_) | Holder::Held { .. }, _) => false,
+    let answers = |status: &LockStatus| status.nodes.iter().filter(|it| it.1.is_ok()).count();
+    let is_kept = match &now.holder {
+        Holder::Blocked(_) => old_keys > 0,
+        Holder::Done(_) => former.may_be_held_by(&Owner::DONE.text(), needed),
+        Holder::Free => false,
+        Holder::Held { owner, .. } => former.may_be_held_by(owner, needed),
+        Holder::Unknown => answers(former) < needed || answers(now) - old_keys < needed,
     };
     let lacks_answers = |status: &LockStatus| {
         let mut errors = status.nodes.iter().filter_map(|(_, it)| it.as_ref().err());
@@ -349,22 +348,34 @@ mod tests {
         assert_eq!(votes(&nodes), 0);
     }
 
-    /// One of four nodes is silent, and another one has a key after `unlock`.
+    /// The first node is silent, and the others have these keys.
+    fn with_keys(holder: Holder, owners: &[Option<&[u8]>]) -> LockStatus {
+        let mut nodes = of_one_node(Holder::Unknown).nodes;
+        nodes.extend(owners.iter().map(|owner| {
+            let (owner, left) = (owner.map(Bytes::copy_from_slice), None);
+            (String::new(), Ok(StoredLock { owner, left }))
+        }));
+        LockStatus { holder, nodes }
+    }
+
+    /// One of four nodes has a key after `unlock`.
     #[test]
     fn the_key_of_a_waiter_does_not_make_unlock_fail() {
-        let status = |holder, owners: [Option<&'static str>; 3]| {
-            let stored = owners.map(|owner| {
-                let (owner, left) = (owner.map(Bytes::from), None);
-                (String::new(), Ok(StoredLock { owner, left }))
-            });
-            let mut nodes = of_one_node(Holder::Unknown).nodes;
-            nodes.extend(stored);
-            LockStatus { holder, nodes }
-        };
-        let former = status(Holder::Done(Duration::MAX), [Some("mark"); 3]);
+        let former = with_keys(Holder::Done(Duration::MAX), &[Some(&b"mark"[..]); 3]);
         for (owner, is_kept) in [("waiter", false), ("mark", true)] {
-            let now = status(Holder::Unknown, [Some(owner), None, None]);
+            let now = with_keys(Holder::Unknown, &[Some(owner.as_bytes()), None, None]);
             assert_eq!(why_kept(&former, &now, 3).is_some(), is_kept, "{owner}");
+        }
+    }
+
+    /// After a failure, the operator would try again, and take the lock from the waiter.
+    #[test]
+    fn a_waiter_that_gets_the_lock_does_not_make_unlock_fail() {
+        let former = with_keys(Holder::Unknown, &[Some(b"dead"), None]);
+        for (name, is_kept) in [("waiter", false), ("dead", true)] {
+            let (owner, left) = (Bytes::from(name), None);
+            let now = with_keys(Holder::Held { owner, left }, &[Some(name.as_bytes()); 2]);
+            assert_eq!(why_kept(&former, &now, 2).is_some(), is_kept, "{name}");
         }
     }
 }

@@ -143,9 +143,9 @@ impl Client {
     /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
     /// node.
     ///
-    /// If a node has not answered, or has a key of another owner, this looks again after 200 ms. The holder may have put its key
-    /// back, and the other owner may be a new holder. A client that is farther away than that can be misjudged. So can a new
-    /// holder if too few nodes have answered to tell who holds the lock.
+    /// If a key is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the holder.
+    /// That also undoes a repair by the former holder. A client that is farther away can be misjudged. So can a client that gets
+    /// the lock while the nodes are read, if some of them do not answer.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -156,9 +156,9 @@ impl Client {
         self.unlock_owners(key, &found).await
     }
 
-    /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has got
-    /// the lock since then keeps it. But all marks have the same owner: if `found` shows a mark, this also removes the mark of a
-    /// later run.
+    /// Like [`unlock`](Self::unlock), but only for the owners that [`inspect`](Self::inspect) has `found`. A client that has
+    /// asked for the lock since then keeps it. But all marks have the same owner: if `found` shows a mark, this also removes the
+    /// mark of a later run.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -172,10 +172,10 @@ impl Client {
             let state = &self.handle.state;
             state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))
         };
-        // The nodes are read at different times. If a quorum has shown no owner or another one, an owner on the other nodes may
-        // have got the lock meanwhile.
-        let is_unclear = matches!(found.holder, Holder::Blocked(_) | Holder::Unknown);
-        let may_be_new = |it: Owner| !is_unclear && it != Owner::DONE && !found.is_held_by(it);
+        // The nodes are read at different times. An owner that can't have had a quorum may be about to get one.
+        let (needed, is_done) = (self.votes_needed(), matches!(found.holder, Holder::Done(_)));
+        let may_hold = |status: &LockStatus, it: Owner| status.may_be_held_by(&it.text(), needed);
+        let may_be_new = |it: Owner| !is_done && it != Owner::DONE && !may_hold(found, it);
         let mut owners = found.owners();
         let mut old = owners.iter().copied().filter(|it| !may_be_new(*it));
         old.try_for_each(remove)?;
@@ -186,12 +186,12 @@ impl Client {
         let (left, has_errors) = (status.owners(), status.nodes.iter().any(|it| it.1.is_err()));
         // a mark that is there now may be that of a later run
         owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
-        if owners.is_empty() {
+        if is_done || owners.is_empty() {
             return Ok(status);
         }
         self.wait_while(IN_TRANSIT, |_| true).await;
         let status = self.inspect(&key).await?;
-        owners.retain(|it| !(may_be_new(*it) && status.is_held_by(*it)));
+        owners.retain(|it| !(may_be_new(*it) && may_hold(&status, *it)));
         owners.into_iter().try_for_each(remove)?;
         self.inspect(&key).await
     }
@@ -469,16 +469,21 @@ pub struct LockStatus {
 }
 
 impl LockStatus {
+    /// Whether this owner may have its key on a quorum, if the nodes that have not answered have it too. `needed` is
+    /// [`Client::votes_needed`].
+    #[must_use]
+    pub fn may_be_held_by(&self, owner: &[u8], needed: usize) -> bool {
+        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+        let without = stored.filter(|it| it.owner.as_deref() != Some(owner));
+        without.count() <= self.nodes.len().saturating_sub(needed)
+    }
+
     /// The owners on all nodes. Values that are not from quorlock are left out.
     fn owners(&self) -> HashSet<Owner> {
         let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
         stored
             .filter_map(|it| Owner::from_text(it.owner.as_ref()?))
             .collect()
-    }
-
-    fn is_held_by(&self, other: Owner) -> bool {
-        matches!(&self.holder, Holder::Held { owner, .. } if *owner == other.text()[..])
     }
 }
 

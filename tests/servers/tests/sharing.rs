@@ -14,9 +14,9 @@ use std::thread;
 use std::time::{Instant, SystemTime};
 
 use futures_lite::future::block_on;
-use quorlock_core::{ClientId, Owner};
+use quorlock_core::{ClientId, CommandError, Owner, StoredLock};
 use quorlock_driver::{
-    AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, Replication, Ticket,
+    AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, LockStatus, Replication, Ticket,
 };
 use quorlock_groups::Semaphore;
 use quorlock_tests::conformance::wait_until;
@@ -292,25 +292,40 @@ fn a_holder_that_came_after_the_inspection_is_not_unlocked() {
     });
 }
 
-/// Two nodes have answered before a client has got the lock, and the third one afterwards.
+/// Only the last node has answered after a client has got the lock.
 #[test]
 fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
-    let fleet = Fleet::start(3);
+    let fleet = Fleet::start(5);
     let client = client(&fleet);
     block_on(client.ready(Duration::from_secs(5))).unwrap();
-    let mut found = block_on(client.inspect("job")).unwrap();
     let holder = block_on(client.lock("job").acquire()).unwrap();
     wait_for_all_nodes(&fleet, &holder);
-    found.nodes[2] = block_on(client.inspect("job")).unwrap().nodes.remove(0);
-    assert!(found.nodes[2].1.as_ref().unwrap().owner.is_some());
-    let status = block_on(client.unlock_owners("job", &found)).unwrap();
-    assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+    let stored = |owner: Option<Owner>| {
+        let (owner, left) = (owner.map(|it| it.to_string().into()), None);
+        Ok(StoredLock { owner, left })
+    };
+    let (new, old, free) = (
+        stored(Some(holder.owner())),
+        stored(Some(DEAD)),
+        stored(None),
+    );
+    let silent = Err(CommandError::ConnectionLost);
+    for (holder, nodes) in [
+        (Holder::Free, [&free, &free, &free, &free, &new]),
+        (Holder::Unknown, [&old, &old, &silent, &free, &new]),
+    ] {
+        let nodes = nodes.map(|it| (String::new(), it.clone())).to_vec();
+        let status = block_on(client.unlock_owners("job", &LockStatus { holder, nodes })).unwrap();
+        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+    }
 }
 
-/// Gives the lock `job` on this server to an owner that does not renew it. Returns false if the key exists.
+/// An owner that does not renew its lock.
+const DEAD: Owner = Owner::new(ClientId::from_random([1; 16]), 1);
+
+/// Gives the lock `job` on this server to [`DEAD`]. Returns false if the key exists.
 fn put_key(server: &Server) -> bool {
-    let owner = Owner::new(ClientId::from_random([1; 16]), 1).to_string();
-    let reply = Connection::to(server).call(&["SET", "job", &owner, "NX"]);
+    let reply = Connection::to(server).call(&["SET", "job", &DEAD.to_string(), "NX"]);
     reply.value().as_bytes().is_some()
 }
 
