@@ -128,7 +128,11 @@ async fn take_away(
     if kept.is_none() && former.holder == Holder::Free {
         complain("the lock was free already");
     }
-    let is_new_holder = |stored: &StoredLock| matches!(&status.holder, Holder::Held { owner, .. } if stored.owner.as_ref() == Some(owner));
+    let is_new_holder = |stored: &StoredLock| match &status.holder {
+        Holder::Done(_) => stored.owner.as_deref() == Some(&Owner::DONE.text()),
+        Holder::Held { owner, .. } => stored.owner.as_ref() == Some(owner),
+        Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
+    };
     for (name, stored) in &status.nodes {
         let has_refused = kept.is_none()
             && has_old_key(former, stored)
