@@ -222,13 +222,16 @@ async fn check_seeds(
     secrets: &Secrets,
     groups: &[NodeGroup],
 ) -> Result<(), Failed> {
-    // with a shorter limit, even near seeds may not answer in time
-    let wait = Some(args.wait().max(SEEDS * 4)).filter(|_| !args.wait().is_zero());
-    let spans = [wait, args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
+    let limit = match args.wait() {
+        Duration::ZERO => SEEDS,
+        // with a shorter limit, even near seeds may not answer in time
+        wait => (wait / 16).clamp(SEEDS / 4, SEEDS),
+    };
+    let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
     let limit = spans
         .into_iter()
         .flatten()
-        .fold(SEEDS, |limit, span| limit.min(span / 16));
+        .fold(limit, |limit, span| limit.min(span / 16));
     for group in groups {
         // drops the warnings, because the client reports the nodes that it needs and can't use
         seeds::check(&args.nodes, secrets, group, limit, SILENT_SEED).await?;
