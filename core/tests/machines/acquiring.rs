@@ -617,7 +617,7 @@ fn an_unchanged_node_is_reported_once() {
 }
 
 #[test]
-fn a_node_that_comes_while_a_round_is_open_takes_part_in_it_once() {
+fn a_node_that_comes_while_a_round_is_pending_takes_part_in_it_once() {
     let mut world = World::new(3);
     world.down(2);
     world.acquire(Wait::Try);

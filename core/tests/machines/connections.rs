@@ -713,6 +713,14 @@ fn only_a_lasting_connection_resets_the_pauses() {
         wire.events();
         let pause = wire.client.poll_timeout().unwrap().duration_since(wire.now);
         assert_eq!(pause <= millis(50), forgiven, "{pause:?} after {lasted:?}");
+        // that connection excuses only its own end
+        for _ in 0..6 {
+            wire.to(wire.client.poll_timeout().unwrap());
+            wire.asked_to_connect();
+            wire.break_off("refused");
+            wire.events();
+        }
+        assert!(wire.client.poll_timeout().unwrap() > wire.now + millis(50));
     }
 }
 
@@ -841,7 +849,7 @@ fn fill(wire: &mut Wire) -> usize {
 }
 
 #[test]
-fn half_of_the_limit_on_open_commands_is_kept_for_held_locks() {
+fn half_of_the_limit_on_pending_commands_is_kept_for_held_locks() {
     for limit in [4, 6, 7] {
         let mut wire = connected(limit);
         acquire(&mut wire, "first");
@@ -853,7 +861,7 @@ fn half_of_the_limit_on_open_commands_is_kept_for_held_locks() {
 }
 
 #[test]
-fn renewals_are_sent_despite_the_limit_on_open_commands() {
+fn renewals_are_sent_despite_the_limit_on_pending_commands() {
     let mut wire = connected(4);
     acquire(&mut wire, "first");
     wire.receive(GRANTED);
@@ -918,7 +926,7 @@ fn waiters_ask_a_busy_node_when_it_has_answered_and_in_order() {
 }
 
 #[test]
-fn releases_are_sent_despite_the_limit_on_open_commands() {
+fn releases_are_sent_despite_the_limit_on_pending_commands() {
     let mut wire = connected(4);
     let first = acquire(&mut wire, "first");
     wire.receive(GRANTED);
@@ -929,7 +937,7 @@ fn releases_are_sent_despite_the_limit_on_open_commands() {
 }
 
 #[test]
-fn handovers_are_sent_despite_the_limit_on_open_commands() {
+fn handovers_are_sent_despite_the_limit_on_pending_commands() {
     let mut wire = connected(4);
     let first = acquire(&mut wire, "key");
     wire.receive(GRANTED);
@@ -943,7 +951,7 @@ fn handovers_are_sent_despite_the_limit_on_open_commands() {
 }
 
 #[test]
-fn a_waiter_subscribes_despite_the_limit_on_open_commands() {
+fn a_waiter_subscribes_despite_the_limit_on_pending_commands() {
     let mut wire = connected(4);
     let other = acquire(&mut wire, "other");
     wire.receive(GRANTED);
@@ -1070,7 +1078,7 @@ fn pings_until(wire: &mut Wire, end: u64) -> usize {
 }
 
 #[test]
-fn open_nudges_cause_no_further_ones_and_no_stall() {
+fn pending_nudges_cause_no_further_ones_and_no_stall() {
     for version in ["8.1.0", "9.1.0"] {
         let mut wire = after_slow_grant(version);
         assert_eq!(pings_until(&mut wire, 1_500), 0);
@@ -1079,11 +1087,21 @@ fn open_nudges_cause_no_further_ones_and_no_stall() {
 }
 
 #[test]
-fn a_command_behind_an_open_nudge_gets_its_own_nudges() {
+fn a_command_behind_a_pending_nudge_gets_its_own_nudges() {
     let mut wire = after_slow_grant("9.1.0");
     pings_until(&mut wire, 500);
     wire.client.close(wire.now, at(5_000));
     assert_eq!(pings_until(&mut wire, 600), 1);
+}
+
+#[test]
+fn an_answer_delays_the_next_nudge() {
+    let mut wire = after_slow_grant("9.1.0");
+    wire.client.close(wire.now, at(5_000));
+    assert_eq!(pings_until(&mut wire, 400), 0);
+    wire.receive("+PONG\r\n");
+    assert_eq!(pings_until(&mut wire, 450), 0);
+    assert_eq!(pings_until(&mut wire, 500), 1);
 }
 
 /// A pause of the server has begun right after `HELLO`.
@@ -1260,7 +1278,7 @@ fn a_full_node_causes_no_further_round_if_another_node_answers_with_an_error() {
 
 /// Open renewals do not make a node busy, so the client starts new rounds. It must then send their commands.
 #[test]
-fn open_renewals_leave_room_for_a_whole_batch_of_rounds() {
+fn pending_renewals_leave_room_for_a_whole_batch_of_rounds() {
     let mut wire = connected(8);
     for key in ["held", "held too"] {
         acquire(&mut wire, key);

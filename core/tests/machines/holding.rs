@@ -501,7 +501,7 @@ fn a_loss_is_told_shortly_before_the_end() {
 }
 
 #[test]
-fn a_node_that_comes_while_an_extension_is_open_takes_part_in_it() {
+fn a_node_that_comes_while_an_extension_is_pending_takes_part_in_it() {
     let mut world = World::new(3);
     world.hold();
     world.down(2);
@@ -555,7 +555,7 @@ fn an_extension_knows_the_results_that_were_not_polled() {
 }
 
 #[test]
-fn an_extension_that_is_asked_for_while_one_is_open_follows_it() {
+fn an_extension_that_is_asked_for_while_one_is_pending_follows_it() {
     let mut world = World::new(1);
     let lock = world.hold();
     world.now = at(100);
@@ -853,7 +853,7 @@ fn commands(world: &mut World) -> Vec<Command> {
 
 /// Otherwise a client with many locks would get no new one while it renews them.
 #[test]
-fn an_open_renewal_does_not_hold_up_a_waiter() {
+fn a_pending_renewal_does_not_hold_up_a_waiter() {
     let mut config = config(1);
     config.limits.in_flight = 4;
     let mut wire = Wire::ready(config);
@@ -1384,7 +1384,7 @@ fn a_slow_node_is_repaired() {
 
 /// A repair is only safe after a quorum has confirmed the lock.
 #[test]
-fn a_slow_node_is_not_repaired_while_the_next_renewal_is_open() {
+fn a_slow_node_is_not_repaired_while_the_next_renewal_is_pending() {
     let mut world = World::new(3);
     world.hold();
     let extend = renewed_without_the_last_node(&mut world, 334);

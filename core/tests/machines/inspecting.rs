@@ -129,7 +129,7 @@ fn a_look_for_a_mark_ends_when_a_quorum_lacks_it() {
 }
 
 #[test]
-fn a_client_that_closes_answers_what_is_open() {
+fn a_client_that_closes_answers_what_is_pending() {
     let mut world = World::new(1);
     world
         .set
@@ -143,7 +143,7 @@ fn a_client_that_closes_answers_what_is_open() {
 }
 
 #[test]
-fn open_questions_are_limited() {
+fn pending_questions_are_limited() {
     let mut config = config(1);
     config.limits.in_flight = 4;
     let mut world = World::with(&config);

@@ -577,6 +577,41 @@ fn a_waiter_that_is_always_too_slow_often_asks_without_a_pause() {
     assert!((30..65).contains(&at_once), "{at_once}, not one in two");
 }
 
+/// The second waiter has no time for a round of its own, and the round of the third one has no answer yet.
+#[test]
+fn a_waiter_that_is_skipped_fails_for_the_reason_of_the_one_before_it() {
+    let mut world = World::new(1);
+    let [_, second, _] =
+        [Wait::Until(at(100)), Wait::Until(at(104)), Wait::Forever].map(|it| world.acquire(it));
+    let mut last = None;
+    for time in (5..=100).step_by(5).chain([104]) {
+        let command = world.next_command();
+        world.now = at(time);
+        if let Some(command) = command.filter(|_| time < 100) {
+            world.answer(0, &command, held(TTL));
+        }
+        world.set.handle_timeout(world.now);
+        last = world.poll_event().map(failure);
+    }
+    let last = last.unwrap();
+    assert_eq!(last.lock, second);
+    assert!(
+        matches!(last.reason, AcquireFailure::Contended { .. }),
+        "{last:?}"
+    );
+}
+
+/// Only an adoption takes this answer for a missing key.
+#[test]
+fn a_key_without_a_ttl_is_reported_as_held() {
+    let mut world = World::new(1);
+    world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer(0, &acquire, Said::HeldByOther(None));
+    let problems = failure(world.event()).problems;
+    assert_eq!(problems, [(node(0), Problem::Held(None))]);
+}
+
 #[test]
 fn unexpected_messages_are_ignored() {
     let mut world = waiting(1);
