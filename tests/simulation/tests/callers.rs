@@ -211,10 +211,14 @@ impl Run {
                 self.call("release", self.quick(SECOND * 2), guard.release())
                     .await,
             ),
-            3 => drop(
-                self.call("finish", self.quick(SECOND * 10), guard.finish(self.span()))
-                    .await,
-            ),
+            3 => {
+                let (span, mut limit) = (self.span(), self.quick(SECOND * 10));
+                if keys.contains(&self.keys[0]) {
+                    // after an `unlock`, the next holder may keep a short mark off the nodes until its end
+                    limit += span.min(SECOND);
+                }
+                self.call("finish", limit, guard.finish(span)).await;
+            }
             4 if guard.remaining() <= SECOND || self.below(8) == 0 => {
                 if let Ok(ticket) = guard.detach() {
                     self.notes().tickets.push(ticket);
