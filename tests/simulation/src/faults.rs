@@ -79,7 +79,7 @@ pub const ALL: &[Fault] = &[
         name: "a lost round is released only on nodes that confirmed the grant",
         file: "core/src/lock/round.rs",
         old: "self.asked.difference(without)",
-        new: "self.granted.union(taken).difference(without)",
+        new: "self.granted.union(may_be_ours).difference(without)",
         noticed: &[
             ("acquire-reply-lost", "I14, no keys are left"),
             ("asymmetric-partition", "I14, no keys are left"),
