@@ -242,8 +242,8 @@ impl Acquisition {
 
     /// Asks every node that can vote, all at the same time, as soon as they are a quorum.
     ///
-    /// If the nodes are busy, the lock first waits for capacity. Otherwise some nodes would get so many commands that the client
-    /// has to leave them out, and the other nodes would spend their time on rounds that can't win.
+    /// If the nodes are busy, the lock first waits for capacity. Otherwise the client would have to skip the busiest nodes, and
+    /// the other nodes would spend their time on rounds that can't win.
     pub(crate) fn ask_nodes(&mut self, cx: &mut Context) -> Next {
         let ends = cx.round_end(self.request.ttl);
         self.ask_nodes_until(cx, ends)
@@ -354,9 +354,9 @@ impl Acquisition {
     /// Sends `handover.lua`, which releases and acquires in one step, to the `asked` nodes that still need the release. Returns
     /// these nodes; `enter_round` sends an ordinary acquire to the rest.
     ///
-    /// The script handles one key and ignores fair queues. So this sends only the release, and returns no nodes, if there are
-    /// several keys, or if a fair queue must decide who is next. A fair waiter may use the script to pass the key to its own next
-    /// round.
+    /// The script handles one key and ignores fair queues. So this sends only the release, and returns no nodes, for a lock of
+    /// several keys or if a fair queue must choose the next waiter. A fair waiter may still use the script to pass the key to its
+    /// own next round.
     fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
         let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
         else {
@@ -735,7 +735,7 @@ impl Acquisition {
         // keeps the grants, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
         if let State::Acquiring(round) = &mut self.state {
-            round.rivalry.next_round_at(at.min(half));
+            round.rivalry.schedule_next_round(at.min(half));
         }
         Next::Stay
     }

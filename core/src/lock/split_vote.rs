@@ -65,7 +65,7 @@ impl Rivalry {
     }
 
     /// Keeps the grants of the round, and asks the other nodes again at this time.
-    pub(crate) fn next_round_at(&mut self, at: Instant) {
+    pub(crate) fn schedule_next_round(&mut self, at: Instant) {
         if !self.keeps_grants() {
             self.next_round_at = at;
             self.patience_ends = Instant::NEVER;
@@ -111,7 +111,7 @@ impl Round {
     /// Keeps the grants. Asks the other nodes again when the rivals have had time to release their grants.
     pub(super) fn keep_grants(&mut self, now: Instant, longest: Duration) {
         let pause = self.rivalry.pause(self.took(now, longest), longest);
-        self.rivalry.next_round_at(now + pause);
+        self.rivalry.schedule_next_round(now + pause);
     }
 
     /// How long the answers took, at most `longest`: the round may have begun long before its nodes were connected.

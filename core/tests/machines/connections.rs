@@ -1276,7 +1276,7 @@ fn a_full_node_causes_no_further_round_if_another_node_answers_with_an_error() {
     assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
 }
 
-/// Open renewals do not make a node busy, so the client starts new rounds. It must then send their commands.
+/// Pending renewals do not make a node busy, so the client starts new rounds. It must then send their commands.
 #[test]
 fn pending_renewals_leave_room_for_a_whole_batch_of_rounds() {
     let mut wire = connected(8);
