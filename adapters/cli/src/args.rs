@@ -81,7 +81,8 @@ impl Cli {
                 .arg(help.help("Print the common options"))
                 .arg(all.help("Print all options"))
         };
-        let mut command = Self::command().mut_subcommands(subcommand);
+        let declared = Self::command();
+        let mut command = declared.clone().mut_subcommands(subcommand);
         let without_key = command.clone().mut_subcommand("run", without_key);
         let form = if replaces_key(without_key.clone(), &line) {
             without_key
@@ -91,7 +92,7 @@ impl Cli {
         let parsed = form.clone().try_get_matches_from(&line);
         let parsed = parsed.map_err(|error| name_variables(without_tip(error), form, &line));
         let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
-        let read = parsed.and_then(|mut matches| match unread_variable(&matches) {
+        let read = parsed.and_then(|mut matches| match unread_variable(&declared, &matches) {
             Some(error) => Err(command.error(ErrorKind::UnknownArgument, error)),
             None => Self::from_arg_matches_mut(&mut matches),
         });
@@ -172,11 +173,10 @@ pub(crate) fn is_inner() -> bool {
 
 /// Returns an error if a variable looks like an option that decides who may run, but sets nothing. Such a host would lock in
 /// another way than the others, and no message would show it. A script may still pass a variable of its own to the option, and an
-/// inner `quorlock run` may inherit that variable.
-fn unread_variable(matches: &ArgMatches) -> Option<String> {
+/// inner `quorlock run` may inherit that variable. `command` must still have the variables that are empty or off.
+fn unread_variable(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
     const WITHOUT_VARIABLE: [&str; 5] = ["at_least", "every", "nodes", "permits", "shards"];
     let given = matches.subcommand_matches("run").filter(|_| !is_inner())?;
-    let command = Cli::command();
     let stem = |name: &str| {
         let letters = name.replace(['-', '_'], "").to_lowercase();
         letters.trim_end_matches('s').to_owned()
