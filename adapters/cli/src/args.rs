@@ -5,6 +5,7 @@
     reason = "the doc comments of options are the help text, shown as they are"
 )]
 
+use core::fmt::Display;
 use core::time::Duration;
 use std::collections::BTreeSet;
 use std::env;
@@ -91,35 +92,37 @@ impl Cli {
         };
         let parsed = form.clone().try_get_matches_from(&line);
         let parsed = parsed.map_err(|error| name_variables(without_tip(error), form, &line));
-        let parsed = parsed.map_err(|error| hide_secrets(error, &mut command));
-        let read = parsed.and_then(|mut matches| match unread_variable(&declared, &matches) {
-            Some(error) => Err(command.error(ErrorKind::UnknownArgument, error)),
-            None => Self::from_arg_matches_mut(&mut matches),
+        let read = parsed.map_err(hide_secrets).and_then(|mut matches| {
+            if let Some(error) = unread_variable(&declared, &matches) {
+                return Err(refusal(error));
+            }
+            let read = Self::from_arg_matches_mut(&mut matches)?;
+            read.normalize().map_err(refusal)
         });
-        read.and_then(|read| read.normalize(&mut command))
-            .map_err(|error| error.format(&mut command))
+        read.map_err(|error| error.format(&mut command))
     }
 
     /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
-    fn normalize(mut self, command: &mut clap::Command) -> Result<Self, clap::Error> {
-        let error = match &self.command {
-            Action::Arm(_) => None,
-            Action::List(list) => stray(list.pattern.as_bytes()),
+    fn normalize(mut self) -> Result<Self, &'static str> {
+        let (nodes, error) = match &self.command {
+            Action::Arm(arm) => (&arm.nodes, None),
+            Action::List(list) => (&list.ask.nodes, stray(list.pattern.as_bytes())),
             Action::Run(run) => {
                 let keys = run.key.iter().chain(&run.keys).map(|key| &**key);
                 let program = run.command.first().map(|it| it.as_bytes());
-                keys.chain(program).find_map(stray)
+                (&run.nodes, keys.chain(program).find_map(stray))
             }
-            Action::Status(status) => status.key.as_deref().and_then(stray),
-            Action::Unlock(lock) | Action::Watch(lock) => stray(&lock.key),
+            Action::Status(status) => (&status.ask.nodes, status.key.as_deref().and_then(stray)),
+            Action::Unlock(lock) | Action::Watch(lock) => (&lock.ask.nodes, stray(&lock.key)),
         };
-        if let Some(error) = self.command.nodes().stray_url().or(error) {
-            return Err(command.error(ErrorKind::UnknownArgument, error));
+        if let Some(error) = nodes.stray_url().or(error) {
+            return Err(error);
         }
         if let Action::Run(run) = &mut self.command {
             if (!run.keys.is_empty() || run.ticket.is_some()) && run.key.is_some() {
-                let error = "--key and --ticket replace KEY: write all options first, and then CMD";
-                return Err(command.error(ErrorKind::ArgumentConflict, error));
+                return Err(
+                    "--key and --ticket replace KEY: write all options first, and then CMD",
+                );
             }
             if let Some(ticket) = &run.ticket {
                 run.key = Some(ticket.key().clone());
@@ -128,30 +131,22 @@ impl Cli {
             if run.once {
                 run.wait = Some(Duration::ZERO);
             }
-            let Some(program) = run.command.first().map(|it| it.to_string_lossy()) else {
-                let error = "CMD is missing: quorlock run KEY CMD [ARGUMENT]..";
-                return Err(command.error(ErrorKind::MissingRequiredArgument, error));
+            let Some(program) = run.command.first() else {
+                return Err("CMD is missing: quorlock run KEY CMD [ARGUMENT]..");
             };
-            if program.starts_with('-') {
-                let error =
-                    "CMD must not begin with `-`: write the options of quorlock before `--`";
-                return Err(command.error(ErrorKind::UnknownArgument, error));
+            if program.as_bytes().starts_with(b"-") {
+                return Err(
+                    "CMD must not begin with `-`: write the options of quorlock before `--`",
+                );
             }
         }
         Ok(self)
     }
 }
 
-impl Action {
-    fn nodes(&self) -> &NodeArgs {
-        match self {
-            Self::Arm(arm) => &arm.nodes,
-            Self::List(list) => &list.ask.nodes,
-            Self::Run(run) => &run.nodes,
-            Self::Status(status) => &status.ask.nodes,
-            Self::Unlock(lock) | Self::Watch(lock) => &lock.ask.nodes,
-        }
-    }
+/// An error of our own, which [`Cli::read`] formats like those of clap. The user does not see its kind.
+fn refusal(text: impl Display) -> clap::Error {
+    clap::Error::raw(ErrorKind::UnknownArgument, text)
 }
 
 impl NodeArgs {
@@ -204,15 +199,14 @@ fn is_off(value: OsString) -> bool {
 }
 
 /// Replaces an error that quotes a word which may have a secret.
-fn hide_secrets(error: clap::Error, command: &mut clap::Command) -> clap::Error {
+fn hide_secrets(error: clap::Error) -> clap::Error {
     let words: Vec<_> = error.context().map(|(_, word)| word.to_string()).collect();
     // clap leaves out the value of an unknown option after `=`, but not after another sign
     let is_sign = |it: char| !it.is_alphanumeric() && it != '-' && it != '_';
     let has_value = |word: &String| word.starts_with("--") && word.contains(is_sign);
     let is_joined = error.kind() == ErrorKind::UnknownArgument && words.iter().any(has_value);
     let stray = words.iter().find_map(|word| stray(word.as_bytes()));
-    let instead = stray.or(is_joined.then_some(JOINED));
-    instead.map_or(error, |it| command.error(ErrorKind::UnknownArgument, it))
+    stray.or(is_joined.then_some(JOINED)).map_or(error, refusal)
 }
 
 /// Returns an error if `word` is the URL of a node or a PEM text, because both may contain a secret. For example, after `--node
