@@ -36,37 +36,40 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use crate::args::{Action, Cli, LockArgs, StatusArgs};
-use crate::exit::Exit;
+use crate::exit::{Exit, Failed};
 
 fn main() -> ExitCode {
-    if let Some(exit) = keeper::run_helper() {
-        return exit.end();
-    }
+    let ended = keeper::run_helper().unwrap_or_else(follow_command_line);
+    let exit = ended.unwrap_or_else(|Failed { exit, error }| {
+        report::complain(error);
+        exit
+    });
+    exit.end()
+}
+
+fn follow_command_line() -> Result<Exit, Failed> {
     signals::let_signals_end_first_process();
-    let exit = match Cli::read(std::env::args_os()) {
+    match Cli::read(std::env::args_os()) {
         Ok(Cli { command }) => match command {
-            Action::Arm(args) => report::answer(arm::arm(&args), args.json),
+            Action::Arm(args) => report::answer(arm::arm(&args)?, args.json),
             Action::Run(args) => run::run(&args),
-            Action::List(args) => report::answer(list::list(&args), args.ask.json),
+            Action::List(args) => report::answer(list::list(&args)?, args.ask.json),
             Action::Status(StatusArgs { key, ask }) => {
-                report::answer(status::status(&ask, key, false), ask.json)
+                report::answer(status::status(&ask, key, false)?, ask.json)
             }
             Action::Unlock(LockArgs { key, ask }) => {
-                report::answer(status::status(&ask, Some(key), true), ask.json)
+                report::answer(status::status(&ask, Some(key), true)?, ask.json)
             }
-            Action::Watch(args) => watch::watch(&args),
+            Action::Watch(args) => client::block_on(watch::watch(&args)),
         },
-        Err(help) if help.exit_code() == 0 => {
-            report::end(report::written(help.print()).map(|()| Exit::SUCCESS))
-        }
+        Err(help) if help.exit_code() == 0 => report::written(help.print()).map(|()| Exit::SUCCESS),
         Err(error) => {
             // the error quotes an argument, such as a ticket from a queue
             let text = error.to_string();
             let lines: Vec<_> = text.split('\n').map(report::printable).collect();
             // if this fails, there is no other place for the error
             let _ = io::stderr().write_all(lines.join("\n").as_bytes());
-            Exit::USAGE
+            Ok(Exit::USAGE)
         }
-    };
-    exit.end()
+    }
 }

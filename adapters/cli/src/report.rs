@@ -455,21 +455,21 @@ fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
     }
 }
 
-/// Prints the lines of a command to stdout, or its error to stderr.
-pub(crate) fn answer(answer: Result<(Vec<Line>, Exit), Failed>, as_json: bool) -> Exit {
-    let write = |lines: &[Line]| -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        for line in lines {
-            let text = if as_json {
-                line.fields.to_string()
-            } else {
-                printable(&line.text)
-            };
-            writeln!(out, "{text}")?;
-        }
-        out.flush()
-    };
-    end(answer.and_then(|(lines, exit)| written(write(&lines)).map(|()| exit)))
+/// Prints the lines of a command to stdout. Returns its exit status.
+///
+/// # Errors
+/// See [`written`].
+pub(crate) fn answer((lines, exit): (Vec<Line>, Exit), as_json: bool) -> Result<Exit, Failed> {
+    let mut out = io::stdout().lock();
+    let printed = lines.iter().try_for_each(|line| {
+        let text = if as_json {
+            line.fields.to_string()
+        } else {
+            printable(&line.text)
+        };
+        writeln!(out, "{text}")
+    });
+    written(printed.and_then(|()| out.flush())).map(|()| exit)
 }
 
 /// Turns an error of stdout into one for the user. It is no error if the reader of a pipe closes it early, as `head` does.
@@ -483,14 +483,6 @@ pub(crate) fn written(result: io::Result<()>) -> Result<(), Failed> {
         }
         Ok(()) | Err(_) => Ok(()),
     }
-}
-
-/// Prints the error of a command that has no [`Report`]. Returns the exit status.
-pub(crate) fn end(result: Result<Exit, Failed>) -> Exit {
-    result.unwrap_or_else(|Failed { exit, error }| {
-        complain(error);
-        exit
-    })
 }
 
 /// Prints an error to stderr and waits until it is written. For code without a [`Report`].

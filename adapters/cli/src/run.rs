@@ -43,24 +43,21 @@ const SEEDS: Duration = Duration::from_secs(1);
 /// About how long a silent seed delays that request if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
-pub(crate) fn run(args: &RunArgs) -> Exit {
+/// Returns an error only if there is no [`Report`] yet to print it.
+pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     // Read the files before we catch signals. A file may be a pipe that blocks, and Ctrl-C must still end `quorlock` then.
     let secrets = Secrets::read(&args.nodes);
-    let signals = match Signals::start() {
-        Ok(signals) => signals,
-        Err(error) => return report::end(Err(Failed::system("signals can't be caught", error))),
-    };
-    let report = match Report::start(std::io::stderr(), args.json, args.quiet) {
-        Ok(report) => report,
-        Err(error) => return report::end(Err(Failed::system("a thread can't be started", error))),
-    };
+    let signals =
+        Signals::start().map_err(|error| Failed::system("signals can't be caught", error))?;
+    let report = Report::start(std::io::stderr(), args.json, args.quiet)
+        .map_err(|error| Failed::system("a thread can't be started", error))?;
     let ran = secrets.and_then(|secrets| start(args, &secrets, signals, &report));
     let exit = ran.unwrap_or_else(|failed| {
         report.say(&report::failed(&failed));
         failed.exit
     });
     report.wait_until_written(LAST_LINES);
-    exit
+    Ok(exit)
 }
 
 fn start(

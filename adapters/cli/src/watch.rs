@@ -12,11 +12,10 @@ use rustix::termios::tcgetwinsize;
 use tokio::time::sleep;
 
 use crate::args::LockArgs;
-use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{Observer, client_id};
-use crate::report::{self, Fields, printable, unix_millis, written};
+use crate::report::{Fields, printable, unix_millis, written};
 
 /// The time between two requests to the nodes.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -45,11 +44,7 @@ fn why_unknown(status: &LockStatus) -> Option<String> {
 }
 
 /// Prints the holder of the lock, until it is interrupted or stdout is closed.
-pub(crate) fn watch(args: &LockArgs) -> Exit {
-    report::end(block_on(print_changes(args)).map(|()| Exit::SUCCESS))
-}
-
-async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
+pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
@@ -101,7 +96,7 @@ async fn print_changes(args: &LockArgs) -> Result<(), Failed> {
         }
         written(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
         if is_closed(&out) {
-            return Ok(());
+            return Ok(Exit::SUCCESS);
         }
         sleep(PAUSE).await;
     }

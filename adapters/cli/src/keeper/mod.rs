@@ -45,7 +45,7 @@ pub(crate) use tree::own_group_and_session;
 const KEEPER: &str = "__keeper";
 
 /// Runs the keeper, the starter or the witness, if this process is one of them.
-pub(crate) fn run_helper() -> Option<Exit> {
+pub(crate) fn run_helper() -> Option<Result<Exit, Failed>> {
     let mut arguments = std::env::args_os().skip(1);
     let helper = arguments.next()?;
     let ended = if helper == KEEPER {
@@ -60,7 +60,7 @@ pub(crate) fn run_helper() -> Option<Exit> {
     };
     let what = "the process that watches the command has failed";
     let ended = ended.map_err(|error| Failed::system(what, error));
-    Some(report::end(ended.map(|()| Exit::SUCCESS)))
+    Some(ended.map(|()| Exit::SUCCESS))
 }
 
 /// The connection of `quorlock` to its keeper.
