@@ -1,19 +1,6 @@
 //! The `quorlock` command: runs programs under a distributed lock.
 //!
-//! | file | |
-//! |---|---|
-//! | [`args`] | options and their help texts |
-//! | [`nodes`] | which nodes have a key |
-//! | [`client`] | clients and single connections, and reports about their nodes |
-//! | [`run`](mod@run) | `quorlock run`: acquires, runs the command, releases |
-//! | [`supervise`] | watches the command while the lock is held |
-//! | [`keeper`] | the process that ends the command in time |
-//! | [`deadline`] | when the command must end |
-//! | [`signals`] | catches signals |
-//! | [`observer`] | a client that only reads locks |
-//! | [`status`](mod@status), [`list`](mod@list), [`watch`](mod@watch), [`arm`](mod@arm) | the other commands |
-//! | [`report`] | what the user reads, as text or JSON, and the log |
-//! | [`exit`] | exit statuses |
+//! `core/docs/map.md` in the repository has a line for each file.
 
 mod args;
 mod arm;
