@@ -196,16 +196,16 @@ impl Observer {
         let enough = nodes.len().saturating_sub(self.client.votes_needed()) + 1;
         let answers = answers.filter_map(|answer| ready(answer.ok()));
         let answers: Vec<_> = answers.take(enough).collect().await;
-        let has_answers = !answers.is_empty();
-        for known in answers {
-            let known = known.into_iter().map(|(id, name)| (id, Some(name)));
-            self.names.extend(known);
-            // remembers the clients that are gone, so that it does not ask for them again
-            for id in &ids {
-                self.names.entry(id.clone()).or_default();
-            }
+        if answers.is_empty() {
+            return false;
         }
-        has_answers
+        let known = answers.into_iter().flatten();
+        self.names.extend(known.map(|(id, name)| (id, Some(name))));
+        // remembers the clients that are gone, so that it does not ask for them again
+        for id in ids {
+            self.names.entry(id).or_default();
+        }
+        true
     }
 
     /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results by the names of the

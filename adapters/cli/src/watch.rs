@@ -64,8 +64,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
         let lock = observer.holding(&status);
         let mut text = String::new();
         // two clients may have the same name and address
-        let (state, client) = (lock.state.clone(), client_id(&status));
-        let seen = Some((state.clone(), client));
+        let seen = Some((lock.state.clone(), client_id(&status)));
         let is_new = seen != former;
         former = seen;
         if is_new {
@@ -74,7 +73,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
                 text = format!("{CLEAR}{line}\n");
             }
             let now = format_rfc3339_seconds(now);
-            line = printable(&format!("{now} {state}"));
+            line = printable(&format!("{now} {}", lock.state));
             if let Some(error) = why_unknown(&status) {
                 // a line of its own, because a terminal may be too narrow for both
                 text.push_str(&(printable(&format!("{now} {error}")) + "\n"));
