@@ -14,7 +14,7 @@ use crate::args::ListArgs;
 use crate::client::{AdminConnection, block_on};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{Holding, Observer, cluster_error, text};
+use crate::observer::{CLUSTER_DOWN, Holding, Observer, is_cluster_down, text};
 use crate::report::{Line, complain};
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
@@ -49,7 +49,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                     Err(error) => _ = unread.insert(node, error.to_string()),
                 }
             }
-            unread.extend(seeds);
+            unread.extend(seeds.into_iter().map(|it| (it, CLUSTER_DOWN.to_owned())));
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
             let quorum = client.votes_needed();
@@ -151,8 +151,8 @@ async fn locks_of(
 ) -> io::Result<Vec<Bytes>> {
     /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
     const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
-    if is_cluster && let Some(line) = cluster_error(&mut node).await? {
-        return Err(io::Error::other(line));
+    if is_cluster && is_cluster_down(&mut node).await? {
+        return Err(io::Error::other(CLUSTER_DOWN));
     }
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");

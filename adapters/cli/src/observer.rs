@@ -222,13 +222,14 @@ impl Observer {
         join_all(self.client.nodes().into_iter().map(ask_node)).await
     }
 
-    /// The names and errors of the seeds that are cut off from their cluster, among those that the client does not use as nodes.
-    pub(crate) async fn seeds_cut_off(&self) -> Vec<(String, String)> {
+    /// The names of the seeds that are cut off from their cluster, among those that the client does not use as nodes.
+    pub(crate) async fn seeds_cut_off(&self) -> Vec<String> {
         let nodes = self.client.nodes();
         let is_other = |url: &&NodeUrl| nodes.iter().all(|node| node.name != url.name());
         let ask = async |url: &NodeUrl| {
             let mut seed = self.open(url.clone()).await.ok()?;
-            Some((url.name().to_owned(), cluster_error(&mut seed).await.ok()??))
+            let is_down = is_cluster_down(&mut seed).await.ok()?;
+            is_down.then(|| url.name().to_owned())
         };
         let answers = join_all(self.urls.iter().filter(is_other).map(ask)).await;
         answers.into_iter().flatten().collect()
@@ -242,7 +243,7 @@ impl Observer {
             && let Some(node) = self.client.nodes().into_iter().find(has_answered)
             && let Ok(mut node) = self.connect(&node).await
         {
-            return matches!(cluster_error(&mut node).await, Ok(Some(_)));
+            return is_cluster_down(&mut node).await.unwrap_or(false);
         }
         false
     }
@@ -296,11 +297,11 @@ pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
     }
 }
 
-/// The error of a node that is cut off from its cluster. Such a node may have an old map of slots, but it still answers some commands.
+/// Whether a node is cut off from its cluster. Such a node may have an old map of slots, but it still answers some commands.
 ///
-/// This sends both `CLUSTER INFO` and `GETRANGE`, because each can miss the error: the user may lack permission for the first,
+/// This sends both `CLUSTER INFO` and `GETRANGE`, because each can miss that: the user may lack permission for the first,
 /// and with `cluster-allow-reads-when-down` the second succeeds. It sends no write, because a write blocks during a failover.
-pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Option<String>> {
+pub(crate) async fn is_cluster_down(node: &mut AdminConnection) -> io::Result<bool> {
     let probes: [Vec<&[u8]>; 2] = [
         vec![b"CLUSTER", b"INFO"],
         vec![b"GETRANGE", b"quorlock:probe", b"0", b"0"],
@@ -309,8 +310,7 @@ pub(crate) async fn cluster_error(node: &mut AdminConnection) -> io::Result<Opti
         Some(line) => text(line).starts_with(CLUSTER_DOWN),
         None => text(reply.as_bytes().unwrap_or_default()).contains("cluster_state:fail"),
     };
-    let is_down = node.call_all(&probes, is_down).await?.contains(&true);
-    Ok(is_down.then(|| CLUSTER_DOWN.to_owned()))
+    Ok(node.call_all(&probes, is_down).await?.contains(&true))
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.
