@@ -23,9 +23,7 @@ use tokio::net::UnixStream;
 use crate::args::RunArgs;
 use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
-use crate::keeper::{
-    Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper, own_group_and_session,
-};
+use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper, own_group};
 use crate::report::{self, Line, Report};
 use crate::signals::{Signals, blocked_during, unblocked};
 
@@ -242,7 +240,7 @@ impl SavedTerminal {
             .flat_map(fstat)
             .map(|it| FileType::from_raw_mode(it.st_mode))
             .any(|kind| matches!(kind, FileType::Fifo | FileType::Socket));
-        let is_ours = own_group_and_session()[0] == Some(job) && !has_pipe;
+        let is_ours = own_group() == Some(job) && !has_pipe;
         is_ours.then_some(Self { modes, job })
     }
 

@@ -39,7 +39,7 @@ use crate::report::{self, Report};
 use crate::signals::blocked_during;
 
 pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
-pub(crate) use tree::own_group_and_session;
+pub(crate) use tree::own_group;
 
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";
@@ -92,15 +92,14 @@ impl Keeper {
         let (ours, its) = UnixStream::pair()?;
         send_stdin(&ours, io::stdin().as_fd())?;
         let in_terminal = std::fs::File::open("/dev/tty").is_ok();
-        let [job, session] = tree::own_group_and_session();
-        let job = job.filter(|_| in_terminal);
+        let job = own_group().filter(|_| in_terminal);
         let mut command = helper(KEEPER, "lock-keeper")?;
         if let Some(job) = job {
             command.arg(job.to_string());
         }
         // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper stays in
         // its group.
-        if job.is_none() || job != session {
+        if job.is_none() || job != tree::own_session() {
             command.process_group(0);
         }
         let process = blocked_during(|| command.stdin(OwnedFd::from(its)).spawn())?;
@@ -169,8 +168,7 @@ impl Keeper {
     /// Whether a process is inherited, or is in the group of an inherited one. Our own group does not count, because steps of the
     /// command may be in it.
     fn is_inherited(&self, pid: Pid) -> bool {
-        let [own, _] = tree::own_group_and_session();
-        let group = tree::group_of(pid).filter(|group| Some(*group) != own);
+        let group = tree::group_of(pid).filter(|group| Some(*group) != own_group());
         self.inherited
             .iter()
             .any(|(it, _)| *it == pid || group.is_some() && tree::group_of(*it) == group)

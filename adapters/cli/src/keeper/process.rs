@@ -14,8 +14,7 @@ use rustix::process::{
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::tree::{
-    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped,
-    own_group_and_session, threads,
+    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped, own_group, threads,
 };
 use super::witness::Witness;
 use crate::args::Background;
@@ -469,7 +468,7 @@ impl Supervision {
             self.terminated = self.tree.steps();
         }
         // a keeper in the job also gets the signals of the terminal
-        if !was_sent_to_all || own_group_and_session()[0] == self.tree.terminal_job {
+        if !was_sent_to_all || own_group() == self.tree.terminal_job {
             self.tree.signal_outside_job(signal);
         }
         if let Some(witness) = &mut self.witness {

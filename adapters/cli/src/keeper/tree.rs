@@ -32,7 +32,7 @@ const MOST_LOOKS: usize = 4;
 /// The command and its descendants.
 #[derive(Debug)]
 pub(super) struct ProcessTree {
-    pub(super) command: Pid,
+    command: Pid,
     pub(super) state: CommandState,
     /// The process group of the terminal's job, which also contains other processes. `None` without a terminal: then the
     /// command has its own group.
@@ -257,12 +257,11 @@ fn signal_with_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) {
 /// Signals the groups of these processes, and returns these groups. Spares our own group, our parent's and the `shared` one: a step
 /// may have joined them, but they also have `quorlock` or its caller.
 fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
-    let [own, _] = own_group_and_session();
-    let of_parent = group_of_parent();
+    let left_alone = [own_group(), group_of_parent(), shared];
     let groups: BTreeSet<RawPid> = all
         .iter()
         .filter_map(|pid| group_of(*pid))
-        .filter(|group| ![own, of_parent, shared].contains(&Some(*group)))
+        .filter(|group| !left_alone.contains(&Some(*group)))
         .map(Pid::as_raw_pid)
         .collect();
     for group in groups.iter().copied().filter_map(Pid::from_raw) {
@@ -374,11 +373,14 @@ pub(super) fn check_proc() -> io::Result<()> {
     ))
 }
 
-/// The process group and the session of this process. `None` if they are not in our PID namespace.
-pub(crate) fn own_group_and_session() -> [Option<Pid>; 2] {
-    let session = nix::unistd::getsid(None).ok();
-    let session = session.and_then(|it| Pid::from_raw(it.as_raw()));
-    [group_of(getpid()), session]
+/// The process group of this process. `None` if it is not in our PID namespace.
+pub(crate) fn own_group() -> Option<Pid> {
+    group_of(getpid())
+}
+
+/// The session of this process. `None` if it is not in our PID namespace.
+pub(super) fn own_session() -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getsid(None).ok()?.as_raw())
 }
 
 /// The process group of a process. `None` if the process is gone, or if its group is not in our PID namespace.
