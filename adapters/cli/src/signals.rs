@@ -76,7 +76,7 @@ impl Signals {
 }
 
 /// The text of /proc/self/status; empty without /proc. It has the name of the program, which need not be UTF-8.
-fn own_status() -> String {
+pub(crate) fn own_status() -> String {
     let status = fs::read("/proc/self/status").unwrap_or_default();
     String::from_utf8_lossy(&status).into_owned()
 }

@@ -3,7 +3,7 @@
 use core::mem;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -20,7 +20,7 @@ use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
 use crate::report::LeftRunning;
-use crate::signals::{Signals, block_uncaught, blocked_during, unblock};
+use crate::signals::{Signals, block_uncaught, blocked_during, own_status, unblock};
 
 /// With `--background wait`, the keeper does not report processes that end this soon after the command.
 const SOON: Duration = Duration::from_millis(500);
@@ -118,8 +118,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
 ///
 /// A filter of system calls may kill a process that tries, as systemd does with `SystemCallFilter=~@resources`.
 fn raise_priority() {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if !status.contains("\nSeccomp:\t2") {
+    if !own_status().contains("\nSeccomp:\t2") {
         let _ = setpriority_process(None, -10);
     }
 }
