@@ -162,6 +162,20 @@ fn the_list_asks_once_for_holders_that_are_gone() {
     );
 }
 
+/// A program may allow longer keys than the command does.
+#[test]
+fn the_list_says_that_it_leaves_out_a_long_key() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let owner = format!("{}-{}", "1".repeat(32), "0".repeat(11));
+    for key in ["short", &"k".repeat(5_000)] {
+        Connection::to(&fleet[0]).order(&["SET", key, &owner, "PX", "600000"]);
+    }
+    let listed = list(&fleet, &[]);
+    assert_eq!((listed.code(), listed.stdout.lines().count()), (69, 1));
+    assert!(listed.stderr.contains("is left out"), "{}", listed.stderr);
+}
+
 #[test]
 fn a_server_with_two_names_counts_as_one_for_the_list() {
     let _turn = turn::take();
