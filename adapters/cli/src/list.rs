@@ -26,7 +26,7 @@ const AT_ONCE: usize = 1_000;
 /// Finds the locks of all groups.
 ///
 /// # Errors
-/// There are no nodes, or the configuration is not valid.
+/// There are no nodes, the configuration is not valid, or the URLs lead to different clusters.
 pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
     let groups = NodeGroup::all(&args.ask.nodes)?;
     let secrets = Secrets::read(&args.ask.nodes)?;
@@ -34,7 +34,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         let (mut found, mut exit) = (Vec::new(), Exit::SUCCESS);
         for group in groups {
             let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
-            observer.connect_all(&args.ask).await;
+            observer.connect_all(&args.ask, &group).await?;
             let pattern = args.pattern.as_bytes();
             let is_cluster = observer.client.is_cluster();
             let answers =

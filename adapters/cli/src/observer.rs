@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, join_all, ready};
+use futures_util::future::{TryFutureExt, join, join_all, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -19,6 +19,7 @@ use crate::client::{AdminConnection, SLOTS_UNKNOWN, builder, start, within};
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, Secrets};
 use crate::report::{Fields, Line, complain, millis, span};
+use crate::seeds;
 
 /// The error of a node that refuses all keys. Another `CLUSTERDOWN` concerns only one slot.
 pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
@@ -153,10 +154,19 @@ impl Observer {
 
     /// Waits for the nodes of a client that has just started, for most of `--wait`. If that is too short, it tells the user, and
     /// the command shows what the client knows.
-    pub(crate) async fn connect_all(&self, args: &AskArgs) {
-        let client = &self.client;
-        self.wait_for_nodes(args.wait.saturating_sub(self.patience))
-            .await;
+    ///
+    /// # Errors
+    /// The URLs of the `group` lead to different clusters.
+    pub(crate) async fn connect_all(
+        &self,
+        args: &AskArgs,
+        group: &NodeGroup,
+    ) -> Result<(), Failed> {
+        let (client, limit) = (&self.client, args.wait / 8 * 3);
+        let seeds = seeds::check(&args.nodes, &self.secrets, group, limit, Duration::MAX);
+        let connected = self.wait_for_nodes(args.wait.saturating_sub(self.patience));
+        let (warnings, ()) = join(seeds, connected).await;
+        warnings?.iter().for_each(complain);
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
@@ -167,6 +177,7 @@ impl Observer {
         } else if has_timed_out && voting.count() < client.votes_needed() {
             complain("some nodes have not answered: if they are far away, give a longer --wait");
         }
+        Ok(())
     }
 
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.

@@ -13,7 +13,6 @@ use crate::args::NodeArgs;
 use crate::client::{AdminConnection, within};
 use crate::exit::Failed;
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::text;
 
 /// If two maps differ, the seeds are asked again after this time. In a cluster with one primary, the maps from before and after a
 /// failover may have no node in common.
@@ -61,7 +60,7 @@ pub(crate) async fn check(
 #[derive(Default)]
 struct SeedAnswers {
     /// The ids in each seed's map of slots, by the name of the seed.
-    maps: BTreeMap<String, HashSet<String>>,
+    maps: BTreeMap<String, HashSet<Vec<u8>>>,
     warnings: Vec<String>,
 }
 
@@ -104,12 +103,12 @@ impl SeedAnswers {
 }
 
 /// The ids of the primaries and replicas in a node's map of slots. Each entry is `[first, last, [host, port, id], ..]`.
-async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<String>> {
+async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<Vec<u8>>> {
     node.call(&[b"CLUSTER", b"SLOTS"], |reply| {
         let entries = reply.as_items().into_iter().flatten();
         let nodes = entries.filter_map(|it| it.as_items()).flatten();
         nodes
-            .filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(text))
+            .filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(<[u8]>::to_vec))
             .collect()
     })
     .await

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join3;
+use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -17,7 +17,6 @@ use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{CLUSTER_DOWN, Holding, Observer};
 use crate::report::{self, Fields, Line, complain};
-use crate::seeds;
 
 /// Why `unlock` does not believe a node.
 const CUT_OFF: &str =
@@ -48,7 +47,7 @@ pub(crate) fn status(
         };
         let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
         let reading = async {
-            observer.connect_all(args).await;
+            observer.connect_all(args, &group).await?;
             nodes = client.nodes();
             let Some(key) = key else { return Ok(()) };
             let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
@@ -67,16 +66,8 @@ pub(crate) fn status(
             lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
-        let seeds = seeds::check(
-            &args.nodes,
-            &secrets,
-            &group,
-            args.wait / 8 * 3,
-            Duration::MAX,
-        );
-        // all run at the same time, because a slow node may delay any of them until the time is over
-        let ((before, mut refusals), read, seeds) = join3(probing, reading, seeds).await;
-        seeds?.iter().for_each(complain);
+        // both run at the same time, because a slow node may delay either until the time is over
+        let ((before, mut refusals), read) = join(probing, reading).await;
         read?;
         // a node may have begun to vote after the probes have started
         if nodes

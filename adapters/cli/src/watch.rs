@@ -48,7 +48,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
-    observer.connect_all(&args.ask).await;
+    observer.connect_all(&args.ask, &group).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
     let (mut former, mut line) = (None, String::new());

@@ -1,9 +1,9 @@
 //! Locks on a Redis Cluster.
 
 use core::time::Duration;
-use std::thread;
+use std::{slice, thread};
 
-use quorlock_tests::connection::Connection;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
 use quorlock_tests::{ports, turn};
 
@@ -93,6 +93,28 @@ fn status_fails_if_the_urls_lead_to_different_clusters() {
     let ran = status(&[servers[0].url(), other_name, down.clone()]);
     assert_eq!(ran.code(), 0, "{} {}", ran.stdout, ran.stderr);
     assert!(ran.stderr.contains(&down), "{}", ran.stderr);
+}
+
+/// They would take the cluster that answers first for the only one, and miss the holder on the other.
+#[test]
+fn no_lock_is_read_or_removed_if_the_urls_lead_to_different_clusters() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let urls = servers.each_ref().map(Server::url);
+    for url in &urls {
+        let job = ["--cluster", "--every", "1h", "job", "true"];
+        assert_eq!(
+            outcome(quorlock_on("run", slice::from_ref(url), &job)).code(),
+            0
+        );
+    }
+    for command in ["unlock", "list", "watch"] {
+        let ran = outcome(quorlock_on(command, &urls, &["--cluster", "job"]));
+        assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
+        assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+        for server in &servers {
+            assert_eq!(keys(server), ["job"], "after {command}");
+        }
+    }
 }
 
 /// Each host would lock on the cluster that answers first.
