@@ -114,10 +114,12 @@ pub(crate) async fn write_all(stream: &mut dyn Stream, mut bytes: &[u8]) -> io::
     Ok(())
 }
 
-/// A timer that is created when it is first polled.
+/// A timer that is created when it is first polled, and reset after that.
 #[derive(Default)]
 pub(crate) struct Alarm {
-    set: Option<(Pin<Box<dyn Timer>>, Instant)>,
+    timer: Option<Pin<Box<dyn Timer>>>,
+    /// The time for which the timer is set; `None` after it has fired.
+    due: Option<Instant>,
 }
 
 impl Alarm {
@@ -128,16 +130,13 @@ impl Alarm {
         runtime: &dyn Runtime,
         at: Instant,
     ) -> Poll<()> {
-        let (timer, due) = self.set.get_or_insert_with(|| (runtime.timer(at), at));
-        if *due != at {
+        if self.due.replace(at) != Some(at)
+            && let Some(timer) = &mut self.timer
+        {
             timer.as_mut().reset(at);
-            *due = at;
         }
-        let fired = timer.as_mut().poll(cx);
-        if fired.is_ready() {
-            self.set = None;
-        }
-        fired
+        let timer = self.timer.get_or_insert_with(|| runtime.timer(at));
+        timer.as_mut().poll(cx).map(|()| self.due = None)
     }
 }
 

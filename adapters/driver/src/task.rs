@@ -14,7 +14,7 @@ use core::convert::Infallible;
 use core::future::Future;
 use core::mem;
 use core::pin::Pin;
-use core::task::{Context, Poll};
+use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::sync::Arc;
 use std::thread;
@@ -30,7 +30,7 @@ use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
 use crate::log;
 use crate::nodes::NodeStatus;
-use crate::runtime::{Timer, TimerThread};
+use crate::runtime::{Alarm, TimerThread};
 use crate::shared::{ClientState, Shared};
 use crate::target::Target;
 use crate::watched::{Wakers, wake};
@@ -68,7 +68,9 @@ const WATCH: Duration = Duration::from_secs(1);
 pub(crate) struct Driver {
     client: Arc<ClientState>,
     scratch: Box<[u8]>,
-    alarm: Option<TaskTimer>,
+    alarm: Alarm,
+    /// The time for which the alarm is set, by the clocks of the runtime and of the core; `None` after it has fired.
+    alarm_at: Option<(Monotonic, Instant)>,
     timer_thread: Option<TimerThread>,
     /// When the core wants to be called again.
     deadline: Option<Instant>,
@@ -93,12 +95,6 @@ pub(crate) struct Driver {
     is_quiet: bool,
     /// Counts the turns without a sleep. At [`TURNS`], the task handles timeouts even if input is left.
     turns: usize,
-}
-
-/// The task's timer, and the time for which it is set, by the clocks of the runtime and of the core.
-struct TaskTimer {
-    timer: Pin<Box<dyn Timer>>,
-    set: Option<(Monotonic, Instant)>,
 }
 
 /// Work that the task does after it has released the mutex of the core.
@@ -133,7 +129,8 @@ impl Driver {
                 .then(TimerThread::default),
             client,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
-            alarm: None,
+            alarm: Alarm::default(),
+            alarm_at: None,
             deadline: None,
             is_acquiring: false,
             looked_at: Instant::ORIGIN,
@@ -386,24 +383,15 @@ impl Driver {
         let Some(due) = self.client.clock.monotonic(at) else {
             return Poll::Pending;
         };
-        let alarm = self.alarm.get_or_insert_with(|| TaskTimer {
-            timer: self.client.runtime.timer(due),
-            set: Some((due, at)),
-        });
-        if alarm.set.is_none_or(|(earlier, _)| due < earlier) {
-            alarm.timer.as_mut().reset(due);
-            alarm.set = Some((due, at));
-        }
-        let fired = alarm.timer.as_mut().poll(cx);
-        if fired.is_ready()
-            && let Some((_, at)) = alarm.set.take()
-        {
-            // this is the time for which the timer was set; the runtime has polled its sockets since then
-            self.looked_at = self.looked_at.max(at);
-            // the runtime may have polled the sockets on another thread, after we had read them
-            self.wake_connections();
-        }
-        fired
+        self.alarm_at.take_if(|(set, _)| due < *set);
+        let (due, at) = *self.alarm_at.get_or_insert((due, at));
+        ready!(self.alarm.poll(cx, &*self.client.runtime, due));
+        self.alarm_at = None;
+        // this is the time for which the timer was set; the runtime has polled its sockets since then
+        self.looked_at = self.looked_at.max(at);
+        // the runtime may have polled the sockets on another thread, after we had read them
+        self.wake_connections();
+        Poll::Ready(())
     }
 }
 
