@@ -329,10 +329,9 @@ impl Job {
             }
             // This host has seen no mark. But other hosts start a scheduled job at about the same time, and their mark may expire
             // during our first try, even if that try is granted.
-            _ if self.is_scheduled && !self.done_for.is_zero() => Some(Doubt::new(
-                self.marks_end(began, self.done_for),
-                Box::default(),
-            )),
+            _ if self.is_scheduled && !self.done_for.is_zero() => {
+                Some(self.doubt(began, self.done_for))
+            }
             Ok(_) | Err(_) => None,
         }
     }
@@ -341,13 +340,17 @@ impl Job {
     /// mark.
     fn running_at(&self, at: Instant) -> Option<Doubt> {
         let shortest = self.shortest_mark();
-        (!shortest.is_zero()).then(|| Doubt::new(self.marks_end(at, shortest), Box::default()))
+        (!shortest.is_zero()).then(|| self.doubt(at, shortest))
     }
 
-    /// The earliest end of marks that last for `left` from `asked` on. The server's clock may be faster than ours.
-    fn marks_end(&self, asked: Instant, left: Duration) -> Instant {
+    /// The doubt about marks that may last for `left` from `asked` on. The server's clock may be faster than ours.
+    fn doubt(&self, asked: Instant, left: Duration) -> Doubt {
         let drift = self.request.handle.state.config.drift;
-        asked + left.saturating_sub(drift.over(left).max(left / 16))
+        Doubt {
+            marks_end: asked + left.saturating_sub(drift.over(left).max(left / 16)),
+            has_seen_marks: false,
+            reasons: Box::default(),
+        }
     }
 
     /// Asks once, which shows soon whether another host runs the job or has done it.
@@ -487,7 +490,7 @@ impl WaitingHost<'_> {
 
     /// The error of a host that does not wait any longer. Its last request has failed with the error `refused`.
     fn give_up(self, refused: AcquireError) -> AcquireError {
-        let has_seen_marks = self.doubt.as_ref().is_some_and(Doubt::has_seen_marks);
+        let has_seen_marks = self.doubt.as_ref().is_some_and(|it| it.has_seen_marks);
         if !refused.is_final() && self.may_have_missed_mark() {
             let refusal = self.refusal();
             AcquireError::MayBeDone { refusal }
@@ -503,9 +506,16 @@ impl WaitingHost<'_> {
     fn refusal(self) -> Refusal {
         let refusal = self.job.request.refusal_of(self.keys, self.waited());
         Refusal {
-            problems: self.doubt.map(Doubt::into_reasons).unwrap_or_default(),
+            problems: self.doubt.map(|it| it.reasons).unwrap_or_default(),
             held_here: false,
             ..refusal
+        }
+    }
+
+    /// Notes the nodes that kept this host from reading the mark. Marks that it has seen remain the better reason for its doubt.
+    fn note_outage(&mut self, nodes: Box<[(String, Problem)]>) {
+        if let Some(doubt) = self.doubt.as_mut().filter(|it| !it.has_seen_marks) {
+            doubt.reasons = nodes;
         }
     }
 
@@ -517,12 +527,9 @@ impl WaitingHost<'_> {
         let job = self.job;
         let (client, asked) = (job.request.client(), job.now());
         let Some(status) = job.look_for_mark().await else {
-            if let Some(doubt) = &mut self.doubt {
-                let nodes = client.nodes().into_iter();
-                doubt.outage = nodes
-                    .filter_map(|it| Some((it.name, it.problem?)))
-                    .collect();
-            }
+            let nodes = client.nodes().into_iter();
+            let unusable = nodes.filter_map(|it| Some((it.name, it.problem?)));
+            self.note_outage(unusable.collect());
             return Ok(None);
         };
         self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
@@ -542,15 +549,21 @@ impl WaitingHost<'_> {
         }
         // once the marks have expired, no answer can show whether there were enough of them
         if !self.may_have_missed_mark() {
-            if let Some(marks) = Doubt::of_marks(job, &status, asked, blocking) {
-                self.doubt = Some(marks);
+            if let Some(shortest) = marks.first()
+                && marks.len() + silent.len() >= blocking
+            {
+                self.doubt = Some(Doubt {
+                    has_seen_marks: true,
+                    reasons: status.nodes.iter().filter_map(marked_or_unread).collect(),
+                    ..job.doubt(asked, *shortest)
+                });
             } else if silent.len() < blocking {
                 // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.
                 self.doubt = job.running_at(asked);
             }
         }
-        if let Some(doubt) = self.doubt.as_mut().filter(|_| silent.len() >= blocking) {
-            doubt.outage = silent;
+        if silent.len() >= blocking {
+            self.note_outage(silent);
         }
         Ok(None)
     }
@@ -561,44 +574,10 @@ impl WaitingHost<'_> {
 struct Doubt {
     /// When the first mark expires, at the earliest.
     marks_end: Instant,
-    /// The nodes that have the mark, and those that have not answered. Empty if this host has seen no mark.
-    problems: Box<[(String, Problem)]>,
-    /// The nodes that this host could not use when it last failed to read the mark.
-    outage: Box<[(String, Problem)]>,
-}
-
-impl Doubt {
-    fn new(marks_end: Instant, problems: Box<[(String, Problem)]>) -> Self {
-        Self {
-            marks_end,
-            problems,
-            outage: Box::default(),
-        }
-    }
-
-    fn has_seen_marks(&self) -> bool {
-        !self.problems.is_empty()
-    }
-
-    /// The nodes that keep this host in doubt.
-    fn into_reasons(self) -> Box<[(String, Problem)]> {
-        if self.has_seen_marks() {
-            self.problems
-        } else {
-            self.outage
-        }
-    }
-
-    /// The doubt if some nodes have the mark, and at least `blocking` nodes have it or have not answered.
-    fn of_marks(job: &Job, status: &LockStatus, asked: Instant, blocking: usize) -> Option<Self> {
-        let left = status.nodes.iter().filter_map(|it| mark(&it.1)).min()?;
-        let problems = status.nodes.iter().filter_map(|node @ (name, answer)| {
-            let marked = mark(answer).map(|_| (name.clone(), Problem::Marked));
-            marked.or_else(|| unread(node))
-        });
-        let doubt = Self::new(job.marks_end(asked, left), problems.collect());
-        Some(doubt).filter(|it| it.problems.len() >= blocking)
-    }
+    has_seen_marks: bool,
+    /// If this host has seen marks, the nodes that have them and those that have not answered. Otherwise, the nodes that it could
+    /// not use when it last failed to read the mark.
+    reasons: Box<[(String, Problem)]>,
 }
 
 /// How long the mark of a job still lasts on a node, if the node has one.
@@ -607,10 +586,17 @@ fn mark(answer: &Result<StoredLock, CommandError>) -> Option<Duration> {
     Some(stored.left.unwrap_or(Duration::MAX))
 }
 
+/// What one node has answered, with its name.
+type NodeAnswer = (String, Result<StoredLock, CommandError>);
+
+/// The name and the problem of a node that has the mark or could not be read.
+fn marked_or_unread(node @ (name, answer): &NodeAnswer) -> Option<(String, Problem)> {
+    let marked = mark(answer).map(|_| (name.clone(), Problem::Marked));
+    marked.or_else(|| unread(node))
+}
+
 /// The name and the problem of a node that could not be read.
-fn unread(
-    (name, answer): &(String, Result<StoredLock, CommandError>),
-) -> Option<(String, Problem)> {
+fn unread((name, answer): &NodeAnswer) -> Option<(String, Problem)> {
     let problem = match answer.as_ref().err()? {
         CommandError::ConnectionLost => Problem::Silent,
         CommandError::NotSent(problem) => problem.clone(),
