@@ -16,7 +16,7 @@ use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, Lost, Refusal, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
-use crate::runtime::within;
+use crate::runtime::{Runtime, within};
 
 /// The longest pause between two checks of a job that another host runs. It also limits the time of one check and, usually, of
 /// the first try for the lock.
@@ -227,14 +227,11 @@ impl Job {
         let done = match result {
             Ok(done) => done,
             Err(error) => {
-                return guard
-                    .release()
-                    .await
-                    .lost
-                    .map_or(Ok(JobRun::Failed(error)), Err);
+                let lost = guard.release().await.lost;
+                return lost.map_or(Ok(JobRun::Failed(error)), Err);
             }
         };
-        let ended = self.request.handle.state.runtime.now();
+        let ended = self.runtime().now();
         let rest = self.rest(guard.grant().waited, self.now().duration_since(began));
         let release = guard.finish(rest).await;
         Ok(if self.is_marked(&release, ended, rest).await {
@@ -308,6 +305,10 @@ impl Job {
         }
     }
 
+    fn runtime(&self) -> &dyn Runtime {
+        &*self.request.handle.state.runtime
+    }
+
     fn replication(&self) -> Option<Replication> {
         self.request.handle.state.config.replication
     }
@@ -374,8 +375,7 @@ impl Job {
 
     /// The result of `work`; `None` if it takes longer than `span`.
     async fn within<T>(&self, span: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let client = self.request.client();
-        within(&**client.runtime(), span, work).await.ok()
+        within(self.runtime(), span, work).await.ok()
     }
 
     /// How long the mark of a successful job must last. [`waited`](crate::Grant::waited) is how long this host has waited for the
@@ -402,8 +402,7 @@ impl Job {
         if release.verdict != Verdict::Verified {
             return false;
         }
-        let client = self.request.client();
-        let runtime = client.runtime();
+        let runtime = self.runtime();
         let mut is_first = true;
         loop {
             let status = self.status(InspectFor::Holder).await;
@@ -415,7 +414,7 @@ impl Job {
             }
             is_first = false;
             let has_time = elapsed + PAUSE < rest && elapsed + PAUSE + PATIENCE < OUTAGE;
-            if holder != Holder::Unknown || !has_time || client.handle.state.lock().ended {
+            if holder != Holder::Unknown || !has_time || self.request.handle.state.lock().ended {
                 return false;
             }
             runtime.timer(runtime.now() + PAUSE).await;
@@ -438,7 +437,7 @@ impl Job {
     /// this starts further reads meanwhile. It uses a later read only if that shows that the job is done, because marks may have
     /// expired before it.
     async fn look_for_mark(&self) -> Option<LockStatus> {
-        let runtime = &self.request.handle.state.runtime;
+        let runtime = self.runtime();
         // both are boxed, to keep the future of a job small
         let done = Box::pin(async {
             let mut at = runtime.now() + self.step();
