@@ -90,11 +90,8 @@ impl NodeUrl {
     /// A node at another address, with the same database and credentials.
     #[must_use]
     pub fn at(&self, target: Target) -> Self {
-        Self::new(
-            target,
-            self.config.database,
-            self.config.credentials.clone(),
-        )
+        let credentials = self.config.credentials.clone();
+        Self::new(target, self.config.database, credentials)
     }
 
     /// The settings of the node for the core: name, database and credentials.
@@ -198,10 +195,10 @@ fn has_login_parameter(text: &str) -> bool {
     parameters.any(|it| is_for_sentinels(it) || NAMES.iter().any(|name| it.starts_with(name)))
 }
 
-/// The parts of `[[user]:password@]address[/path][?query]`.
+/// The parts of `[[user]:password@]address[/path][?query]`. A missing part is empty.
 struct UrlParts<'a> {
-    username: Option<&'a str>,
-    password: Option<&'a str>,
+    username: &'a str,
+    password: &'a str,
     address: &'a str,
     path: &'a str,
     query: &'a str,
@@ -211,18 +208,13 @@ impl<'a> UrlParts<'a> {
     /// Everything before the last `@` is the user name and the password. So a password may contain `#`, `/`, `?` and `@`
     /// without escapes, which strict URLs do not allow.
     fn split(text: &'a str) -> Result<Self, UrlFault> {
-        let (credentials, rest) = match text.rsplit_once('@') {
-            Some((credentials, rest)) => (Some(credentials), rest),
-            None => (None, text),
-        };
-        if credentials.is_some_and(has_login_parameter) {
+        // no `@` is the same as an empty user name and an empty password
+        let (credentials, rest) = text.rsplit_once('@').unwrap_or((":", text));
+        if has_login_parameter(credentials) {
             return Err(UrlFault::QueryAt);
         }
-        let (username, password) = match credentials.map(|it| it.split_once(':')) {
-            Some(Some((username, password))) => (Some(username), Some(password)),
-            Some(None) => return Err(UrlFault::UserWithoutPassword),
-            None => (None, None),
-        };
+        let login = credentials.split_once(':');
+        let (username, password) = login.ok_or(UrlFault::UserWithoutPassword)?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
         Ok(Self {
@@ -240,9 +232,8 @@ impl<'a> UrlParts<'a> {
             "" => 0,
             text => number(text)?,
         };
-        let decode = |text: Option<&str>, what| text.map(|it| decoded(it, what)).transpose();
-        let username = decode(self.username, "user name")?;
-        let password = decode(self.password, "password")?;
+        let username = decoded(self.username, "user name")?;
+        let password = decoded(self.password, "password")?;
         let credentials = credentials(username, password)?;
         Ok(NodeUrl::new(target, database, credentials))
     }
@@ -420,22 +411,19 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
-    let (mut database, mut username, mut password) = (None, None, None);
+    let (mut database, mut username, mut password) = (None, String::new(), None);
     for parameter in parameters(query) {
         let (name, value) = parameter?;
         match name {
             "db" if database.is_some() => return Err(UrlFault::DatabaseTwice),
             "db" => database = Some(number(&value)?),
-            "user" => username = Some(value),
+            "user" => username = value,
             "pass" => password = Some(value),
-            _ if password.is_some() && !PARAMETERS.contains(&name) => {
-                return Err(UrlFault::PasswordAmpersand);
-            }
-            other => return Err(UrlFault::Parameter(other.to_owned())),
+            _ => return Err(unknown_parameter(name, password.is_some())),
         }
     }
     let target = Target::Fixed(Address::Unix(PathBuf::from(path)));
-    let credentials = credentials(username, password)?;
+    let credentials = credentials(username, password.unwrap_or_default())?;
     Ok(NodeUrl::new(target, database.unwrap_or(0), credentials))
 }
 
@@ -454,12 +442,17 @@ fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), UrlFau
     })
 }
 
+/// The fault for a parameter that this kind of URL does not have. After a password, it may be the rest of that password.
+fn unknown_parameter(name: &str, follows_password: bool) -> UrlFault {
+    if follows_password && !PARAMETERS.contains(&name) {
+        return UrlFault::PasswordAmpersand;
+    }
+    UrlFault::Parameter(name.to_owned())
+}
+
 /// The credentials of a URL. An empty user name or password counts as none.
-fn credentials(
-    username: Option<String>,
-    password: Option<String>,
-) -> Result<Option<Credentials>, UrlFault> {
-    let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+fn credentials(username: String, password: String) -> Result<Option<Credentials>, UrlFault> {
+    let given = |text: String| Some(text).filter(|text| !text.is_empty());
     match (given(username), given(password)) {
         (username, Some(password)) => Ok(Some(Credentials { username, password })),
         (Some(_), None) => Err(UrlFault::UserWithoutPassword),
@@ -492,19 +485,17 @@ fn sentinel(url: &UrlParts<'_>, tls: Option<Tls>) -> Result<NodeUrl, UrlFault> {
         result => result,
     };
     let mut sentinels = vec![sentinel(url.address)?];
-    let (mut username, mut password) = (None, None);
+    let (mut username, mut password) = (String::new(), None);
     for parameter in parameters(url.query) {
         let (name, value) = parameter?;
         match name {
             "sentinel" => sentinels.push(sentinel(&value)?),
-            "sentinel_user" => username = Some(value),
+            "sentinel_user" => username = value,
             "sentinel_password" => password = Some(value),
-            _ if password.is_some() && !PARAMETERS.contains(&name) => {
-                return Err(UrlFault::PasswordAmpersand);
-            }
-            _ => return Err(UrlFault::Parameter(name.to_owned())),
+            _ => return Err(unknown_parameter(name, password.is_some())),
         }
     }
+    let password = password.unwrap_or_default();
     let credentials = credentials(username, password).map_err(|_| UrlFault::SentinelPassword)?;
     let (name, database) = url.path.split_once('/').unwrap_or((url.path, ""));
     if name.contains(['&', '=']) {
