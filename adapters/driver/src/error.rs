@@ -298,10 +298,8 @@ impl Refusal {
         quarantines.sort_unstable_by_key(|it| it.left);
         let willing = self.nodes.saturating_sub(self.problems.len());
         let missing = self.needed.saturating_sub(willing);
-        match missing
-            .checked_sub(1)
-            .and_then(|last| quarantines.get(last))
-        {
+        let last_needed = missing.checked_sub(1).and_then(|it| quarantines.get(it));
+        match last_needed {
             // each new client starts such a quarantine again
             Some(Quarantine { cause: QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack, .. }) => {
                 "the nodes answer, but too many are in quarantine: check their clocks, or wait longer".to_owned()
@@ -317,27 +315,29 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            waited,
-            needed,
-            nodes,
-            ..
-        } = self;
         write!(f, "lock {}", self.keys)?;
         if let Some(shard) = &self.shard {
             write!(f, " of shard {shard:?}")?;
         }
-        write!(
-            f,
-            " not acquired in {waited:.1?} ({needed} of {nodes} votes needed"
-        )?;
-        for (name, problem) in &self.problems {
-            write!(f, "; {name}: {problem}")?;
-        }
+        write!(f, " not acquired in {:.1?}", self.waited)?;
+        write!(f, " ({} of {} votes needed", self.needed, self.nodes)?;
+        ErrorList(&self.problems).fmt(f)?;
         if self.held_here {
             f.write_str("; another guard of this client holds it")?;
         }
         f.write_str(")")
+    }
+}
+
+/// The errors or problems of nodes, for the end of a message.
+pub(crate) struct ErrorList<'a, T>(pub(crate) &'a [(String, T)]);
+
+impl<T: fmt::Display> fmt::Display for ErrorList<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, error) in self.0 {
+            write!(f, "; {name}: {error}")?;
+        }
+        Ok(())
     }
 }
 

@@ -17,7 +17,7 @@ use quorlock_core::{
 };
 use tracing::field::display;
 
-use crate::error::{Lost, LostCause};
+use crate::error::{ErrorList, Lost, LostCause};
 use crate::lock_state::{LockProgress, LockState};
 use crate::log;
 use crate::mailbox::{Outcome, Submission};
@@ -498,17 +498,5 @@ impl fmt::Display for Release {
         let answer = |(name, verdict)| format!("{name}: {verdict}");
         let answers = self.nodes().map(answer).collect::<Vec<_>>().join(", ");
         write!(f, "{} ({answers}{})", self.verdict, ErrorList(&self.errors))
-    }
-}
-
-/// The error replies of servers, for the end of a message.
-struct ErrorList<'a>(&'a [(String, ServerError)]);
-
-impl fmt::Display for ErrorList<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, error) in self.0 {
-            write!(f, "; {name}: {error}")?;
-        }
-        Ok(())
     }
 }
