@@ -13,10 +13,10 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Backoff, Conn, Credentials, Output};
 
-use crate::address::{Address, Lookups};
+use crate::address::Lookups;
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
-use crate::target::{NewestPrimary, Target};
+use crate::target::{Moved, NewestPrimary, Target};
 use crate::watched::locked;
 
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
@@ -42,9 +42,6 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 
 /// No timer is set further ahead than this.
 const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
-
-/// The address that sentinels have named, and a future that is ready when the node has moved to another one.
-type Moved = (Address, BoxFuture<'static, io::Error>);
 
 /// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
 type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
@@ -175,11 +172,8 @@ impl Transport {
                 }
                 None => None,
             };
-            let (stream, watch) = target
-                .connect_watched(&runtime, &newest, &lookups, &on_step)
-                .await?;
-            let moved =
-                watch.map(|(at, mut watch)| (at, async move { watch.moved().await }.boxed()));
+            let connecting = target.connect_watched(&runtime, &newest, &lookups, &on_step);
+            let (stream, moved) = connecting.await?;
             Ok((stream, moved, login))
         });
         self.state = SocketState::Connecting {
@@ -468,6 +462,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
+    use crate::address::Address;
 
     /// A peer that follows a script and then stays silent.
     #[derive(Default)]

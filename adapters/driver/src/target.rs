@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
@@ -64,6 +64,9 @@ pub enum Target {
     Watched(Arc<Sentinels>),
 }
 
+/// The address that sentinels have named, and a future that is ready when the node has moved to another one.
+pub(crate) type Moved = (Address, BoxFuture<'static, io::Error>);
+
 impl Target {
     /// Replaces the TLS settings of all addresses that use TLS.
     pub(crate) fn set_tls(&mut self, settings: &Tls) {
@@ -96,10 +99,8 @@ impl Target {
     /// The node can't be reached, or no sentinel knows its address.
     pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
         let (newest, lookups) = Default::default();
-        let (stream, _) = self
-            .connect_watched(runtime, &newest, &lookups, &|_| ())
-            .await?;
-        Ok(stream)
+        let connecting = self.connect_watched(runtime, &newest, &lookups, &|_| ());
+        Ok(connecting.await?.0)
     }
 
     /// Like [`connect`](Self::connect), but reports each step. If sentinels have found the node, also
@@ -110,33 +111,30 @@ impl Target {
         newest: &NewestPrimary,
         lookups: &Lookups,
         on_step: OnStep<'_>,
-    ) -> io::Result<(Box<dyn Stream>, Option<(Address, PrimaryWatch)>)> {
-        match self {
-            Self::Fixed(address) => Ok((connect(runtime, lookups, address, on_step).await?, None)),
-            Self::Watched(sentinels) => {
-                on_step("too few sentinels have answered in time");
-                let mut watch = sentinels.find(runtime, newest, lookups).await?;
-                let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
-                let sentinel = watch.named_by.clone();
-                log::guarded(
-                    || tracing::info!(name = sentinels.name, %primary, %sentinel, "a sentinel names the primary"),
-                );
-                let explain = |reason: &str| {
-                    format!("primary {primary}: {reason} (sentinel {sentinel} has named it)")
-                };
-                let on_step = |reason: &str| on_step(&explain(reason));
-                // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-                let connecting = connect(runtime, lookups, &primary, &on_step);
-                let connected = match select(pin!(connecting), pin!(watch.moved())).await {
-                    Either::Left((connected, _)) => connected,
-                    Either::Right((moved, _)) => return Err(moved),
-                };
-                match connected {
-                    Ok(stream) => Ok((stream, Some((primary, watch)))),
-                    Err(error) => Err(io::Error::other(explain(&error.to_string()))),
-                }
-            }
-        }
+    ) -> io::Result<(Box<dyn Stream>, Option<Moved>)> {
+        let sentinels = match self {
+            Self::Fixed(at) => return Ok((connect(runtime, lookups, at, on_step).await?, None)),
+            Self::Watched(sentinels) => sentinels,
+        };
+        on_step("too few sentinels have answered in time");
+        let mut watch = sentinels.find(runtime, newest, lookups).await?;
+        let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
+        let sentinel = watch.named_by.clone();
+        log::guarded(
+            || tracing::info!(name = sentinels.name, %primary, %sentinel, "a sentinel names the primary"),
+        );
+        let explain =
+            |why: &str| format!("primary {primary}: {why} (sentinel {sentinel} has named it)");
+        let on_step = |reason: &str| on_step(&explain(reason));
+        // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
+        let connecting = connect(runtime, lookups, &primary, &on_step);
+        let connected = match select(pin!(connecting), pin!(watch.moved())).await {
+            Either::Left((connected, _)) => connected,
+            Either::Right((moved, _)) => return Err(moved),
+        };
+        let stream = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
+        let moved = Box::pin(async move { watch.moved().await });
+        Ok((stream, Some((primary, moved))))
     }
 }
 
@@ -282,16 +280,10 @@ impl Sentinels {
             stream::unfold(listener, next).boxed()
         };
         // a sentinel that is named twice must not have two votes
-        let all = self.sentinels.iter();
-        let is_first = |(place, it): &(usize, &Address)| {
-            !all.clone().take(*place).any(|earlier| earlier == *it)
-        };
-        let mut answers: Answers = all
-            .clone()
-            .enumerate()
-            .filter(is_first)
-            .map(listen)
-            .collect();
+        let all = || self.sentinels.iter().enumerate();
+        let is_first =
+            |(place, it): &(usize, &Address)| all().take(*place).all(|(_, at)| at != *it);
+        let mut answers: Answers = all().filter(is_first).map(listen).collect();
         let said = Self::first_answers(&**runtime, newest, &mut answers).await;
         let named = primaries(&said);
         let Some((named_by, primary)) =
