@@ -156,8 +156,8 @@ impl Transport {
     ) {
         self.disconnect();
         self.conn = Some(conn);
+        self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();
-        self.provider = provider.clone().map(|it| (it, Arc::clone(runtime)));
         let runtime = Arc::clone(runtime);
         let (target, newest) = (self.target.clone(), self.newest.clone());
         let lookups = self.lookups.clone();
@@ -245,7 +245,9 @@ impl Transport {
                 Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
                 Poll::Ready(Ok((stream, moved, login))) => {
                     self.state = SocketState::Up(stream);
-                    self.log_in(login);
+                    if let Some(login) = login {
+                        self.log_in(login);
+                    }
                     self.moved = moved;
                     self.looked = false;
                     self.news.connected = true;
@@ -262,30 +264,10 @@ impl Transport {
         self.look(cx);
     }
 
-    /// Passes the credentials to the core, and schedules their renewal. If the renewal fails, the connection keeps the old
-    /// credentials and tries again.
-    fn log_in(&mut self, login: Option<Login>) {
-        let Some(login) = login else {
-            return;
-        };
-        if let (Some(after), Some((provider, runtime))) = (login.renew_after, &self.provider) {
-            let (provider, runtime) = (provider.clone(), Arc::clone(runtime));
-            let mut pause = after.clamp(LOGIN_PAUSE.first, LONGEST_TIMER);
-            self.renewing = Some(Box::pin(async move {
-                let mut failures = 0_u32;
-                loop {
-                    runtime.timer(runtime.now() + pause).await;
-                    let answer = within(&*runtime, LOGIN_PATIENCE, provider.login()).await;
-                    match answer.flatten() {
-                        Ok(login) => return login,
-                        Err(error) if failures == 0 => log::login_failed(&error),
-                        Err(_) => {}
-                    }
-                    failures = failures.saturating_add(1);
-                    pause = LOGIN_PAUSE.pause(failures);
-                }
-            }));
-        }
+    /// Passes the credentials to the core, and schedules their renewal.
+    fn log_in(&mut self, login: Login) {
+        let renewal = self.provider.clone().zip(login.renew_after);
+        self.renewing = renewal.map(|((it, runtime), after)| it.renew(runtime, after).boxed());
         self.news.credentials = Some(login.credentials);
     }
 
@@ -304,8 +286,7 @@ impl Transport {
         if let Some(renewing) = &mut self.renewing
             && let Poll::Ready(login) = renewing.as_mut().poll(cx)
         {
-            self.renewing = None;
-            self.log_in(Some(login));
+            self.log_in(login);
             // the new timer must be polled once
             cx.waker().wake_by_ref();
         }
@@ -450,6 +431,22 @@ impl Provider {
         let panicked = |_| Err(io::Error::other("the function panicked"));
         let login = asking.catch_unwind().await.unwrap_or_else(panicked);
         login.map_err(|error| io::Error::new(error.kind(), format!("no credentials: {error}")))
+    }
+
+    /// Asks for new credentials `after` this time, and tries again until it has them. The connection keeps the old ones meanwhile.
+    async fn renew(self, runtime: Arc<dyn Runtime>, after: Duration) -> Login {
+        let (mut pause, mut failures) = (after.clamp(LOGIN_PAUSE.first, LONGEST_TIMER), 0_u32);
+        loop {
+            runtime.timer(runtime.now() + pause).await;
+            let answer = within(&*runtime, LOGIN_PATIENCE, self.login()).await;
+            match answer.flatten() {
+                Ok(login) => return login,
+                Err(error) if failures == 0 => log::login_failed(&error),
+                Err(_) => {}
+            }
+            failures = failures.saturating_add(1);
+            pause = LOGIN_PAUSE.pause(failures);
+        }
     }
 }
 
