@@ -94,10 +94,10 @@ impl Node {
                     Err(failure)
                 }
             };
-            let before = self.replication.written();
+            let before = self.written();
             self.count_change();
-            if self.replication.written() != before {
-                session.written = self.replication.written();
+            if self.written() != before {
+                session.written = self.written();
             }
             match outcome {
                 Ok(answer) => answer.encode(output, session.protocol),

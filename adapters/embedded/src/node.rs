@@ -84,7 +84,7 @@ impl Node {
             closed: VecDeque::new(),
             cluster: None,
             next_id: ConnectionId(1),
-            replication: ReplicaProgress::InSync(config.replicas),
+            replication: ReplicaProgress::new(config.replicas),
             scripts: BTreeSet::new(),
             sessions: BTreeMap::new(),
             started: now,
@@ -107,9 +107,7 @@ impl Node {
             ..self.config.clone()
         };
         let earlier = core::mem::replace(self, Self::new(config, now));
-        if let ReplicaProgress::Lagging { .. } = earlier.replication {
-            self.let_replicas_lag();
-        }
+        self.replication.lags = earlier.replication.lags;
         self.cluster = earlier.cluster;
         if keys == StoredKeys::Kept {
             self.store = earlier.store;
@@ -335,25 +333,20 @@ impl Node {
     /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
     /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
     pub fn let_replicas_lag(&mut self) {
-        if let ReplicaProgress::InSync(replicas) = self.replication {
-            self.replication = ReplicaProgress::Lagging {
-                acked: vec![Offset::default(); replicas.into()],
-                written: Offset::default(),
-            };
-        }
+        self.replication.lags = true;
     }
 
     /// The position of the last change. It moves only if replicas lag.
     #[must_use]
     pub fn written(&self) -> Offset {
-        self.replication.written()
+        self.replication.written
     }
 
     /// Reports that a replica (counted from 0) has all changes of this incarnation up to `offset`. Ignores an unknown
     /// replica or an older position.
     pub fn handle_replica_ack(&mut self, replica: usize, offset: Offset) {
-        if let ReplicaProgress::Lagging { acked, .. } = &mut self.replication
-            && let Some(acked) = acked.get_mut(replica)
+        if self.replication.lags
+            && let Some(acked) = self.replication.acked.get_mut(replica)
         {
             *acked = offset.max(*acked);
         }

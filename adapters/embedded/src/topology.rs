@@ -208,11 +208,14 @@ impl Offset {
 
 /// The replicas of the node, for `WAIT`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum ReplicaProgress {
-    /// The caller reports the progress of each replica.
-    Lagging { acked: Vec<Offset>, written: Offset },
-    /// This many replicas, which are always up to date. Changes are not counted, so that nodes with the same keys are equal.
-    InSync(u8),
+pub(crate) struct ReplicaProgress {
+    /// Whether the caller reports the progress of each replica. Otherwise no position moves, so the replicas are always up to
+    /// date, and nodes with the same keys are equal.
+    pub(crate) lags: bool,
+    /// The position of each replica.
+    pub(crate) acked: Vec<Offset>,
+    /// The position of the last change.
+    pub(crate) written: Offset,
 }
 
 /// A `WAIT` that is not answered yet.
@@ -227,31 +230,24 @@ pub(crate) struct PendingWait {
 }
 
 impl ReplicaProgress {
-    /// Counts a change.
-    pub(crate) fn write(&mut self) {
-        if let Self::Lagging { written, .. } = self {
-            written.0 = written.0.saturating_add(1);
+    pub(crate) fn new(replicas: u8) -> Self {
+        Self {
+            lags: false,
+            acked: vec![Offset::default(); replicas.into()],
+            written: Offset::default(),
         }
     }
 
-    /// The position of the last change.
-    pub(crate) fn written(&self) -> Offset {
-        match self {
-            Self::Lagging { written, .. } => *written,
-            Self::InSync(_) => Offset::default(),
-        }
+    /// Counts a change.
+    pub(crate) fn write(&mut self) {
+        self.written.0 = self.written.0.saturating_add(self.lags.into());
     }
 
     /// How many replicas have reached the position of a `WAIT`; `None` if it must still wait. It never waits for more replicas than
     /// the node has.
     pub(crate) fn answer(&self, wait: PendingWait, now: ServerTime) -> Option<usize> {
-        let (all, reached) = match self {
-            Self::Lagging { acked, .. } => {
-                let reached = acked.iter().filter(|it| **it >= wait.offset);
-                (acked.len(), reached.count())
-            }
-            Self::InSync(replicas) => (usize::from(*replicas), usize::from(*replicas)),
-        };
+        let all = self.acked.len();
+        let reached = self.acked.iter().filter(|it| **it >= wait.offset).count();
         let late = wait.until.is_some_and(|until| until <= now);
         (reached >= wait.replicas || wait.replicas > all || late).then_some(reached)
     }
