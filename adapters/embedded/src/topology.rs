@@ -160,35 +160,21 @@ impl ClusterView {
                 "CROSSSLOT Keys in request don't hash to the same slot",
             ));
         }
-        if self.down && matches!(subject, Subject::Keys(_)) {
-            return Err(Failure::fixed("CLUSTERDOWN The cluster is down"));
-        }
-        let mut missing = false;
-        if let Subject::Keys(keys) = subject {
-            let here = keys.iter().filter(|key| exists(key)).count();
-            missing = here < keys.len();
-            let to = self.leaving.get(&slot).filter(|_| *owner == self.me);
-            if let Some(to) = to
-                && missing
-            {
-                return Err(if here > 0 {
-                    Failure::TRY_AGAIN
-                } else {
-                    Failure::redirect("ASK", slot, to)
-                });
+        let keys = match subject {
+            Subject::Channels(_) => &[],
+            Subject::Keys(_) if self.down => {
+                return Err(Failure::fixed("CLUSTERDOWN The cluster is down"));
             }
-        }
-        if asking && self.coming.contains(&slot) {
-            return if missing && names.len() > 1 {
-                Err(Failure::TRY_AGAIN)
-            } else {
-                Ok(())
-            };
-        }
-        if *owner == self.me {
-            Ok(())
-        } else {
-            Err(Failure::redirect("MOVED", slot, owner))
+            Subject::Keys(keys) => keys,
+        };
+        let missing = keys.iter().filter(|key| !exists(key)).count();
+        let (is_mine, is_asked) = (*owner == self.me, asking && self.coming.contains(&slot));
+        match self.leaving.get(&slot).filter(|_| is_mine && missing > 0) {
+            Some(_) if missing < keys.len() => Err(Failure::TRY_AGAIN),
+            Some(to) => Err(Failure::redirect("ASK", slot, to)),
+            None if is_asked && missing > 0 && keys.len() > 1 => Err(Failure::TRY_AGAIN),
+            None if is_asked || is_mine => Ok(()),
+            None => Err(Failure::redirect("MOVED", slot, owner)),
         }
     }
 }
