@@ -38,6 +38,12 @@ impl Call<'_> {
         Key::new(self.session.database, name)
     }
 
+    /// The value of a key that has not expired.
+    pub(crate) fn value(&mut self, name: &Bytes) -> Option<&Data> {
+        let key = self.key(name);
+        self.node.store.value(&key, self.now)
+    }
+
     /// Writes a message to a connection, after its other replies. Closes a connection that does not read its messages, as
     /// Redis does (`client-output-buffer-limit pubsub`).
     fn push(&mut self, to: ConnectionId, message: &Response) {
@@ -321,10 +327,8 @@ fn section(title: &str, fields: &[Field<'_>]) -> String {
 pub(crate) fn time(call: &mut Call<'_>) -> CommandResult {
     let micros = call.now.as_micros();
     let part = |number: u64| Response::Bulk(number.to_string().into());
-    Ok(Response::Array(vec![
-        part(micros / 1_000_000),
-        part(micros % 1_000_000),
-    ]))
+    let parts = [micros / 1_000_000, micros % 1_000_000];
+    Ok(Response::array(parts.map(part)))
 }
 
 /// `ASKING`: the node serves the next command even if the slot is still moving here.
@@ -349,7 +353,7 @@ pub(crate) fn slots(call: &mut Call<'_>) -> CommandResult {
         let (first, last) = (number(*slots.start()), number(*slots.end()));
         Response::Array(vec![first, last, address(owner)])
     });
-    Ok(Response::Array(ranges.collect()))
+    Ok(Response::array(ranges))
 }
 
 /// `WAIT replicas timeout`: answers with the number of replicas that have all changes up to the last write of this connection.
@@ -468,16 +472,12 @@ pub(crate) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
 
 /// `EXISTS key [key ..]`: counts a key twice if it is named twice.
 pub(crate) fn exists(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
-    let found = names.iter().filter(|name| {
-        let key = call.key(name);
-        call.node.store.value(&key, call.now).is_some()
-    });
+    let found = names.iter().filter(|name| call.value(name).is_some());
     Ok(found.count().into())
 }
 
 pub(crate) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
-    let key = call.key(name);
-    let value = call.node.store.value(&key, call.now);
+    let value = call.value(name);
     Ok(Response::Simple(value.map_or("none", Data::type_name)))
 }
 
@@ -487,9 +487,7 @@ pub(crate) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
     let all = pattern.as_ref() == b"*";
     let names = call.node.store.names(call.session.database, call.now);
     let names = names.filter(|name| all || fits(pattern, name));
-    Ok(Response::Array(
-        names.cloned().map(Response::Bulk).collect(),
-    ))
+    Ok(Response::array(names.cloned().map(Response::Bulk)))
 }
 
 /// `DBSIZE`, without expired keys. A real server counts them until it removes them.
@@ -526,8 +524,7 @@ pub(crate) fn is_flush_mode(arguments: &[Bytes]) -> bool {
 }
 
 pub(crate) fn get(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
-    let key = call.key(name);
-    match call.node.store.value(&key, call.now) {
+    match call.value(name) {
         None => Ok(Response::Null),
         Some(Data::List(_) | Data::Scores(_)) => Err(Failure::WRONG_TYPE),
         Some(Data::String(value)) => Ok(Response::Bulk(value.clone())),
@@ -716,8 +713,7 @@ pub(crate) fn lrange(
 ) -> CommandResult {
     let start = integer(start).ok_or(Failure::NOT_AN_INTEGER)?;
     let stop = integer(stop).ok_or(Failure::NOT_AN_INTEGER)?;
-    let key = call.key(name);
-    let list = match call.node.store.value(&key, call.now) {
+    let list = match call.value(name) {
         None => return Ok(Response::Array(Vec::new())),
         Some(Data::Scores(_) | Data::String(_)) => return Err(Failure::WRONG_TYPE),
         Some(Data::List(list)) => list,
@@ -725,9 +721,7 @@ pub(crate) fn lrange(
     let skipped = index(start, list.len()).unwrap_or(0);
     let end = index(stop, list.len()).map_or(0, |stop| stop.saturating_add(1));
     let elements = list.iter().skip(skipped).take(end.saturating_sub(skipped));
-    Ok(Response::Array(
-        elements.cloned().map(Response::Bulk).collect(),
-    ))
+    Ok(Response::array(elements.cloned().map(Response::Bulk)))
 }
 
 /// The place of an index, which may be after the end of the list. `None` if it is before the first element.
@@ -784,8 +778,7 @@ pub(crate) fn zscore(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Comma
 }
 
 fn score_of(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Result<Option<i64>, Failure> {
-    let key = call.key(name);
-    match call.node.store.value(&key, call.now) {
+    match call.value(name) {
         None => Ok(None),
         Some(Data::Scores(scores)) => Ok(scores.get(member).copied()),
         Some(Data::List(_) | Data::String(_)) => Err(Failure::WRONG_TYPE),

@@ -68,10 +68,8 @@ pub(crate) fn evalsha(
     reason = "it has the signature of all commands, for their table"
 )]
 pub(crate) fn exists(call: &mut Call<'_>, digests: &[Bytes]) -> CommandResult {
-    let known = digests
-        .iter()
-        .map(|digest| find(call, digest).is_some().into());
-    Ok(Response::Array(known.collect()))
+    let known = digests.iter().map(|digest| find(call, digest).is_some());
+    Ok(Response::array(known))
 }
 
 /// `SCRIPT FLUSH [SYNC|ASYNC]`.
@@ -279,7 +277,7 @@ impl<'r, 'n> Run<'r, 'n> {
     /// `prune` of the scripts.
     fn prune(&mut self, counters: &Bytes, token: i64) -> Result<(), Failure> {
         let (key, floor) = (self.call.key(counters), self.us().min(token) - 10_000_000);
-        if let Some(Data::Scores(scores)) = self.call.node.store.value(&key, self.call.now)
+        if let Some(Data::Scores(scores)) = self.call.value(counters)
             && scores.len() > 16
             && scores.values().any(|score| *score <= floor)
         {
@@ -294,7 +292,7 @@ impl<'r, 'n> Run<'r, 'n> {
 
     /// The reply: `{code, value, clock of the server}`.
     fn answer(&self, (code, value): CodeAndValue) -> Response {
-        Response::Array([code, value, self.us()].map(Response::Integer).into())
+        Response::array([code, value, self.us()])
     }
 
     fn granted(&self) -> Response {
@@ -421,8 +419,7 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         run.publish(10, 11, b"free");
     }
     let (code, value) = refusal.unwrap_or((1, 0));
-    let reply = [code, value, run.us(), released];
-    Ok(Response::Array(reply.map(Response::Integer).into()))
+    Ok(Response::array([code, value, run.us(), released]))
 }
 
 fn inspect(run: &mut Run<'_, '_>) -> CommandResult {
@@ -449,9 +446,7 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
     if codes.iter().all(|code| *code == 1) {
         return Ok(Response::Integer(1));
     }
-    Ok(Response::Array(
-        codes.into_iter().map(Response::Integer).collect(),
-    ))
+    Ok(Response::array(codes))
 }
 
 /// Reads a key as `MGET` does, which treats a key of another type as missing.

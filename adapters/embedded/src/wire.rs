@@ -215,6 +215,10 @@ pub(crate) enum Response {
 impl Response {
     pub(crate) const OK: Self = Self::Simple("OK");
 
+    pub(crate) fn array(items: impl IntoIterator<Item: Into<Self>>) -> Self {
+        Self::Array(items.into_iter().map(Into::into).collect())
+    }
+
     /// Appends the bytes of the reply. The recursion is only as deep as the replies that commands build.
     pub(crate) fn encode(&self, output: &mut BytesMut, protocol: Protocol) {
         let encode_all = |items: &[Self], output: &mut BytesMut| {
