@@ -104,12 +104,9 @@ fn split<'a>(keys: &[u8], rest: &'a [Bytes]) -> Result<(&'a [Bytes], &'a [Bytes]
     if keys < 0 {
         return Err(Failure::fixed("ERR Number of keys can't be negative"));
     }
-    usize::try_from(keys)
-        .ok()
-        .and_then(|keys| rest.split_at_checked(keys))
-        .ok_or(Failure::fixed(
-            "ERR Number of keys can't be greater than number of args",
-        ))
+    let too_many = Failure::fixed("ERR Number of keys can't be greater than number of args");
+    let keys = usize::try_from(keys).unwrap_or(usize::MAX);
+    rest.split_at_checked(keys).ok_or(too_many)
 }
 
 fn compile(text: &[u8]) -> Result<&'static Program, Failure> {
@@ -193,17 +190,15 @@ impl<'r, 'n> Run<'r, 'n> {
         self.redis(&[b"SET", key, value, b"PX", millis.to_string().as_bytes()])
     }
 
-    /// Gives the lock to the owner `ARGV[1]`, with the lease `ARGV[2]`.
-    fn take(&mut self, lock: &[u8]) -> CommandResult {
-        let (owner, lease) = (self.text(1)?, self.number(2)?);
-        self.set(lock, owner, lease)
+    fn pexpire(&mut self, key: &[u8], millis: i64) -> CommandResult {
+        self.redis(&[b"PEXPIRE", key, millis.to_string().as_bytes()])
     }
 
     /// Renews the lease to `ARGV[2]`, but never shortens it.
     fn lengthen(&mut self, lock: &[u8], left: i64) -> Result<(), Failure> {
         let lease = self.number(2)?;
         if left < lease {
-            self.redis(&[b"PEXPIRE", lock, lease.to_string().as_bytes()])?;
+            self.pexpire(lock, lease)?;
         }
         Ok(())
     }
@@ -377,8 +372,7 @@ fn extend(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.answer((0, 0)));
     }
     for (lock, left) in survey.own {
-        let lease = left.max(run.number(2)?).to_string();
-        run.redis(&[b"PEXPIRE", lock, lease.as_bytes()])?;
+        run.pexpire(lock, left.max(run.number(2)?))?;
     }
     Ok(run.granted())
 }
@@ -406,8 +400,8 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
         refusal = run.refuse_token(1)?;
     }
     if refusal.is_none() && is_repeated {
-        let lease = run.pttl(lock)?.max(lease).to_string();
-        run.redis(&[b"PEXPIRE", lock, lease.as_bytes()])?;
+        let lease = run.pttl(lock)?.max(lease);
+        run.pexpire(lock, lease)?;
     } else if refusal.is_none() {
         let is_shorter = run.pttl(lock)? > lease;
         run.set(lock, run.text(1)?, lease)?;
@@ -481,10 +475,10 @@ fn arm(run: &mut Run<'_, '_>) -> CommandResult {
     let armed = [b"A:", run_id.as_ref(), b":", max_ttl].concat();
     let stored = run.get(key)?;
     let at_once = stored.is_none() && run.optional(3).is_some_and(|word| word.as_ref() == b"1");
+    if at_once {
+        run.redis(&[b"SET", key, &armed])?;
+    }
     if at_once || stored.as_deref() == Some(&*armed) {
-        if at_once {
-            run.redis(&[b"SET", key, &armed])?;
-        }
         return Ok(run.granted());
     }
     let stored = stored.unwrap_or_default();
@@ -567,10 +561,8 @@ fn renew_place(
         return Ok(false);
     };
     let millis = run.number(9)?;
-    let renewed = place_of(
-        waiter,
-        millis.saturating_mul(1_000).saturating_add(run.us()),
-    );
+    let ends = millis.saturating_mul(1_000).saturating_add(run.us());
+    let renewed = place_of(waiter, ends);
     let texts = places(text)
         .enumerate()
         .map(|(at, place)| if at == own { &renewed } else { place.text });
@@ -579,7 +571,7 @@ fn renew_place(
         return Ok(false);
     }
     if run.pttl(queue)? < millis {
-        run.redis(&[b"PEXPIRE", queue, millis.to_string().as_bytes()])?;
+        run.pexpire(queue, millis)?;
     }
     Ok(true)
 }
@@ -606,7 +598,7 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
         if let Some(refusal) = run.refuse_token(1)? {
             return Ok(run.answer(refusal));
         }
-        run.take(lock)?;
+        run.set(lock, run.text(1)?, run.number(2)?)?;
         return Ok(run.granted());
     }
     if !waiter.is_empty() && !renew_place(run, queue, &text, waiter)? && others.len() < MOST_PLACES
