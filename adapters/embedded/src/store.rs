@@ -50,11 +50,8 @@ impl Data {
     /// The memory that the value counts for in [`ServerLimits::memory`](crate::ServerLimits::memory).
     fn size(&self) -> usize {
         match self {
-            Self::List(elements) => elements
-                .iter()
-                .map(|element| element.len() + OVERHEAD)
-                .sum(),
-            Self::Scores(scores) => scores.keys().map(|member| member.len() + OVERHEAD).sum(),
+            Self::List(elements) => elements.iter().map(cost).sum(),
+            Self::Scores(scores) => scores.keys().map(cost).sum(),
             Self::String(bytes) => bytes.len(),
         }
     }
@@ -137,7 +134,7 @@ impl Store {
             Some(entry) => (0, entry.value.size()),
             None => (1, 0),
         };
-        let bytes = (value.size() + keys * cost(key)).saturating_sub(replaced);
+        let bytes = (value.size() + keys * cost(&key.name)).saturating_sub(replaced);
         self.make_room(keys, bytes, now)?;
         self.put(key, value, expiry);
         Ok(())
@@ -154,7 +151,7 @@ impl Store {
         end: ListEnd,
         now: ServerTime,
     ) -> Result<usize, Failure> {
-        let bytes = elements.iter().map(|it| it.len() + OVERHEAD).sum();
+        let bytes = elements.iter().map(cost).sum();
         let Data::List(list) = self.grow(key, Data::List([].into()), bytes, now)? else {
             return Err(Failure::WRONG_TYPE);
         };
@@ -181,7 +178,7 @@ impl Store {
     ) -> Result<(), Failure> {
         let bytes = match self.value(key, now) {
             Some(Data::Scores(scores)) if scores.contains_key(member) => 0,
-            _ => member.len() + OVERHEAD,
+            _ => cost(member),
         };
         let Data::Scores(scores) = self.grow(key, Data::Scores([].into()), bytes, now)? else {
             return Err(Failure::WRONG_TYPE);
@@ -204,7 +201,7 @@ impl Store {
         }
         let is_new = known.is_none();
         let keys = usize::from(is_new);
-        self.make_room(keys, bytes + keys * cost(key), now)?;
+        self.make_room(keys, bytes + keys * cost(&key.name), now)?;
         if is_new {
             self.put(key, empty, Expiry::Never);
         }
@@ -282,11 +279,8 @@ impl Store {
         if !self.has_room(keys, bytes) {
             self.purge(now);
         }
-        if self.has_room(keys, bytes) {
-            Ok(())
-        } else {
-            Err(Failure::OUT_OF_MEMORY)
-        }
+        let fits = self.has_room(keys, bytes);
+        fits.then_some(()).ok_or(Failure::OUT_OF_MEMORY)
     }
 
     fn has_room(&self, keys: usize, bytes: usize) -> bool {
@@ -310,7 +304,7 @@ impl Store {
             Data::String(bytes) => Data::String(Bytes::copy_from_slice(&bytes)),
             Data::List(_) | Data::Scores(_) => value,
         };
-        self.used += cost(&key) + value.size();
+        self.used += cost(&key.name) + value.size();
         if let Expiry::At(deadline) = expiry {
             self.deadlines.insert((deadline, key.clone()));
         }
@@ -321,7 +315,9 @@ impl Store {
     fn take(&mut self, key: &Key) -> Option<Entry> {
         let (key, entry) = self.entries.remove_entry(key)?;
         self.changed = true;
-        self.used = self.used.saturating_sub(cost(&key) + entry.value.size());
+        self.used = self
+            .used
+            .saturating_sub(cost(&key.name) + entry.value.size());
         if let Expiry::At(deadline) = entry.expiry {
             self.deadlines.remove(&(deadline, key));
         }
@@ -329,9 +325,9 @@ impl Store {
     }
 }
 
-/// The memory that a key counts for without its value.
-fn cost(key: &Key) -> usize {
-    key.name.len() + OVERHEAD
+/// The memory that an element or the name of a key counts for.
+fn cost(bytes: &Bytes) -> usize {
+    bytes.len() + OVERHEAD
 }
 
 #[cfg(test)]
