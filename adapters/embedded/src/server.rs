@@ -403,18 +403,14 @@ impl Outbox {
 
     /// The second thread: writes until the connection ends.
     fn write_until_end(&self) {
-        loop {
-            let is_idle = |pending: &mut Unwritten| pending.bytes.is_empty() && !pending.ended;
-            let woken = self.wakeup.wait_while(lock(&self.pending), is_idle);
-            let pending = woken.unwrap_or_else(PoisonError::into_inner);
-            if pending.ended {
-                return;
-            }
-            drop(pending);
-            if self.flush().is_err() {
-                return;
-            }
-        }
+        while self.await_output() && self.flush().is_ok() {}
+    }
+
+    /// Waits until there is something to write. False if the connection has ended.
+    fn await_output(&self) -> bool {
+        let is_idle = |pending: &mut Unwritten| pending.bytes.is_empty() && !pending.ended;
+        let woken = self.wakeup.wait_while(lock(&self.pending), is_idle);
+        !woken.unwrap_or_else(PoisonError::into_inner).ended
     }
 }
 

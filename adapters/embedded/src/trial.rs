@@ -90,13 +90,8 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
     first.ended?;
     let second = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
     second.ended?;
-    let client = |owner: &Bytes| {
-        owner
-            .split(|byte| *byte == b'-')
-            .next()
-            .map(Bytes::copy_from_slice)
-    };
-    if client(&first.owner) == client(&second.owner) {
+    let client = |owner: Bytes| owner.into_iter().take_while(|byte| *byte != b'-');
+    if client(first.owner).eq(client(second.owner)) {
         return Err(Mistake::SameClientId);
     }
     let freeze_last = |servers: &[Server]| servers.iter().skip(2).for_each(Server::freeze);
