@@ -333,41 +333,36 @@ impl Acquisition {
         if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
         }
-        let asked = round.asked;
         self.attempt += 1;
+        let served = match release {
+            None => self.ask_without_script(cx, &mut round),
+            Some(release) => self.hand_over(cx, &round, release),
+        };
         self.state = State::Acquiring(round);
-        match release {
-            None => {
-                let with_set = self.ask_without_script(cx, asked);
-                self.ask(cx, asked.difference(with_set), false);
-            }
-            Some(release) => {
-                let handed_over = self.hand_over(cx, release, asked);
-                self.ask(cx, asked.difference(handed_over), false);
-                cx.send_release(release, cx.nodes.connected, false);
-                cx.settle_release(release);
-            }
+        self.ask(cx, round.asked.difference(served), false);
+        if let Some(release) = release {
+            cx.send_release(release, cx.nodes.connected, false);
+            cx.settle_release(release);
         }
         self.decide(cx)
     }
 
-    /// Sends `handover.lua`, which releases and acquires in one step, to the `asked` nodes that still need the release. Returns
+    /// Sends `handover.lua`, which releases and acquires in one step, to the asked nodes that still need the release. Returns
     /// these nodes; `enter_round` sends an ordinary acquire to the rest.
     ///
     /// The script handles one key and ignores fair queues. So this sends only the release, and returns no nodes, for a lock of
     /// several keys or if a fair queue must choose the next waiter. A fair waiter may still use the script to pass the key to its
     /// own next round.
-    fn hand_over(&mut self, cx: &mut Context, id: Id, asked: NodeSet) -> NodeSet {
-        let (State::Acquiring(round), Some(release)) = (&self.state, cx.releases.get_mut(id))
-        else {
+    fn hand_over(&self, cx: &mut Context, round: &Round, id: Id) -> NodeSet {
+        let Some(release) = cx.releases.get_mut(id) else {
             return NodeSet::EMPTY;
         };
         let is_fair_try = self.places.is_some() && self.request.wait == Wait::Try;
         if release.keys.are_several() || release.successor.is_some() || is_fair_try {
-            cx.send_release(id, asked, false);
+            cx.send_release(id, round.asked, false);
             return NodeSet::EMPTY;
         }
-        let to = release.note_sent(cx.now, asked);
+        let to = release.note_sent(cx.now, round.asked);
         let instruction = Instruction::HandOver {
             from: release.owner,
             to: round.claim(self.request.ttl, None),
@@ -415,33 +410,23 @@ impl Acquisition {
     /// With `SET` and `ZADD`, two clients could raise the counter above each other's token again and again. So a lock uses them
     /// only if it expects no rivals: in its first round, or when the message of a release has woken it. If it loses after such a
     /// message, it expects rivals.
-    fn ask_without_script(&mut self, cx: &mut Context, asked: NodeSet) -> NodeSet {
-        let ttl = self.request.ttl;
+    fn ask_without_script(&self, cx: &mut Context, round: &mut Round) -> NodeSet {
         let is_first = self.attempt == 1 && self.subscribed_on.is_empty();
         let expects_no_rivals = is_first || self.history().is_woken_without_rivals();
-        let State::Acquiring(round) = &mut self.state else {
-            return NodeSet::EMPTY;
-        };
         let needs_script = self.request.keys.are_several()
             || self.request.adopts.is_some()
             || self.places.is_some();
         if !expects_no_rivals || needs_script {
             return NodeSet::EMPTY;
         }
-        let claim = round.claim(ttl, None);
+        let claim = round.claim(self.request.ttl, None);
         let to = cx
             .nodes
-            .without_script(cx.now, cx.config.max_ttl, asked, claim.token);
+            .without_script(cx.now, cx.config.max_ttl, round.asked, claim.token);
         round.asked_with_set = to;
         let unread = cx.nodes.clocks_to_read(cx.now, to);
-        let command = |to, instruction| {
-            Command::new(
-                (self.id, self.attempt),
-                to,
-                self.request.keys.clone(),
-                instruction,
-            )
-        };
+        let (sender, keys) = ((self.id, self.attempt), &self.request.keys);
+        let command = |to, instruction| Command::new(sender, to, keys.clone(), instruction);
         if !unread.is_empty() {
             cx.send(command(unread, Instruction::Clock));
         }
