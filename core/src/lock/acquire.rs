@@ -208,8 +208,21 @@ impl Acquisition {
             // the lock fails because the nodes are busy, and not because of its last token
             self.history_mut().last_round = None;
         }
-        match &self.state {
-            State::Acquiring(_) => self.on_round_timeout(cx, is_past_deadline),
+        match self.state {
+            State::Acquiring(round) if is_past_deadline => self.fail_at_deadline(cx, round),
+            State::Acquiring(mut round) if round.ends <= cx.now => {
+                round.expire();
+                self.lose_round(cx, round)
+            }
+            State::Acquiring(round) if round.rivalry.asks_again(cx.now) => {
+                self.start_next_round(cx, round)
+            }
+            State::Acquiring(ref mut round) => {
+                // nodes without an answer are stragglers
+                cx.nodes.stragglers = cx.nodes.stragglers.union(round.pending());
+                round.rivalry.patience_ends = Instant::NEVER;
+                self.decide(cx)
+            }
             // the lock waits for another one, so its own last round is out of date
             State::BackingOff(plan) if plan.waits_for_latch() => Next::FailQueued(None),
             State::BackingOff(_) if is_past_deadline => self.fail_between_rounds(cx, None),
@@ -771,25 +784,10 @@ impl Acquisition {
         }
     }
 
-    fn on_round_timeout(&mut self, cx: &mut Context, is_past_deadline: bool) -> Next {
-        let State::Acquiring(round) = &mut self.state else {
-            return Next::Stay;
-        };
-        if !is_past_deadline && cx.now < round.ends {
-            if round.rivalry.asks_again(cx.now) {
-                let round = *round;
-                return self.start_next_round(cx, round);
-            }
-            // nodes without an answer are stragglers
-            cx.nodes.stragglers = cx.nodes.stragglers.union(round.pending());
-            round.rivalry.patience_ends = Instant::NEVER;
-            return self.decide(cx);
-        }
-        let (pending, mut round) = (*round, *round);
+    /// The caller's deadline has passed during a round.
+    fn fail_at_deadline(&mut self, cx: &mut Context, pending: Round) -> Next {
+        let mut round = pending;
         round.expire();
-        if !is_past_deadline {
-            return self.lose_round(cx, round);
-        }
         self.release_round(cx, &round, false);
         // Choose the round that the error describes. Normally it is this one, with silent nodes counted as failed. If it is
         // younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is none and
