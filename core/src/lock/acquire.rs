@@ -669,7 +669,7 @@ impl Acquisition {
             && let skipped = split_vote::nodes_to_skip(cx, &self.request, self.history(), round)
             && let Some(step) = split_vote::next_step(round, skipped)
         {
-            return self.on_split_vote(cx, step);
+            return self.on_split_vote(cx, *round, step);
         }
         let adopts = self.request.adopts.is_some();
         match round.decision() {
@@ -682,26 +682,23 @@ impl Acquisition {
         }
     }
 
-    fn on_split_vote(&mut self, cx: &mut Context, step: SplitStep) -> Next {
-        let State::Acquiring(round) = &mut self.state else {
-            return Next::Stay;
-        };
+    fn on_split_vote(&mut self, cx: &mut Context, mut round: Round, step: SplitStep) -> Next {
         // fair queues decide which of their waiters goes on, and an adoption gives its grants back after each lost round
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
         let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
             SplitStep::KeepGrants if may_keep => {
                 round.keep_grants(cx.now, cx.config.timing.retry.first);
-                let round = *round;
+                self.state = State::Acquiring(round);
                 self.ask_if_freed(cx, round)
             }
             SplitStep::KeepGrants | SplitStep::ReleaseGrants => {
                 round.expire();
-                let round = *round;
                 self.lose_round(cx, round)
             }
             SplitStep::Wait => {
                 round.wait_for_others(cx.now, cx.config.timing.retry.first);
+                self.state = State::Acquiring(round);
                 Next::Stay
             }
         }
@@ -717,7 +714,7 @@ impl Acquisition {
         cx.learn_from(&round);
         if let Some(history) = &mut self.history {
             if let Some(delay) = history.former_holder.delay(cx.now, &round) {
-                return self.wait_for_former_holder(cx, &round, cx.now + delay);
+                return self.wait_for_former_holder(cx, round, cx.now + delay);
             }
             history.contention.on_win();
         }
@@ -725,16 +722,15 @@ impl Acquisition {
     }
 
     /// The round has won, but the lock is granted only at `at`.
-    fn wait_for_former_holder(&mut self, cx: &mut Context, round: &Round, at: Instant) -> Next {
+    fn wait_for_former_holder(&mut self, cx: &mut Context, mut round: Round, at: Instant) -> Next {
         if self.request.wait == Wait::Try {
-            self.release_round(cx, round, false);
-            return self.fail(cx, round, self.failure(cx, round));
+            self.release_round(cx, &round, false);
+            return self.fail(cx, &round, self.failure(cx, &round));
         }
         // keeps the grants, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
-        if let State::Acquiring(round) = &mut self.state {
-            round.rivalry.schedule_next_round(at.min(half));
-        }
+        round.rivalry.schedule_next_round(at.min(half));
+        self.state = State::Acquiring(round);
         Next::Stay
     }
 
@@ -897,7 +893,8 @@ impl Acquisition {
         let is_eligible = cx.nodes.eligible.contains(node);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
-                self.on_voter_change(cx, node)
+                let round = *round;
+                self.on_voter_change(cx, round, node)
             }
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
@@ -923,12 +920,9 @@ impl Acquisition {
 
     /// A node of the pending round has started or stopped voting. If it starts, it takes part as soon as a quorum votes. If it
     /// stops, its grant may no longer count.
-    fn on_voter_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
-        let State::Acquiring(round) = &mut self.state else {
-            return Next::Stay;
-        };
-        let before = *round;
-        if has_doubtful_grant(cx, round, node) {
+    fn on_voter_change(&mut self, cx: &mut Context, before: Round, node: NodeId) -> Next {
+        let mut round = before;
+        if has_doubtful_grant(cx, &round, node) {
             // the node stays in `asked`, so it gets our release
             round.granted.remove(node);
             round.count(node, Vote::Failed);
@@ -938,24 +932,19 @@ impl Acquisition {
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.eligible.union(stalled.collect());
-        let history = self.history.as_ref();
-        let refusers = history.map_or(NodeSet::EMPTY, |it| it.refusers(round, |_| true));
+        let refusers = self.history().refusers(&round, |_| true);
         let declined = refusers.intersection(round.failed).difference(node.into());
         let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
-        if fresh.is_empty() {
-            let is_pending = round.decision() != Decision::Lost && *round == before;
-            return if is_pending {
-                Next::Stay
-            } else {
-                self.decide(cx)
-            };
-        }
-        if before.asked.union(before.asked_twice).is_empty() {
+        if !fresh.is_empty() && before.asked.union(before.asked_twice).is_empty() {
             // no node has the token yet, and by now the clocks are known
             let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
-            let seen = history.and_then(|it| it.counters.highest());
+            let seen = self.history().counters.highest();
             round.token = cx.config.fencing.propose(seen, server_us);
             cx.joined_at = cx.now;
+        }
+        self.state = State::Acquiring(round);
+        if fresh.is_empty() && (round != before || round.decision() == Decision::Lost) {
+            return self.decide(cx);
         }
         self.ask(cx, fresh, false);
         Next::Stay

@@ -164,6 +164,7 @@ impl Acquisition {
         {
             return Next::Stay;
         }
+        let is_fair = self.waiter_id().is_some();
         match &mut self.state {
             // a message that arrives before the answer of the node is older than that answer
             State::Acquiring(round) if round.contended.contains(node) => {
@@ -180,7 +181,9 @@ impl Acquisition {
                     plan.blocked_on.remove(node)
                 };
                 if is_news {
-                    return self.wake(cx);
+                    plan.is_next |= is_fair;
+                    let blocked_on = plan.blocked_on;
+                    return self.wake(cx, blocked_on);
                 }
             }
             State::Acquiring(_) | State::Queued(_) => {}
@@ -195,14 +198,10 @@ impl Acquisition {
         }
     }
 
-    /// One more node has reported that the lock is free. Starts the next round now or soon if it has a chance to win.
-    fn wake(&mut self, cx: &mut Context) -> Next {
+    /// One more node has reported that the lock is free, and the nodes `blocked_on` have not. Starts the next round now or soon
+    /// if it has a chance to win.
+    fn wake(&mut self, cx: &mut Context, blocked_on: NodeSet) -> Next {
         let is_fair = self.waiter_id().is_some();
-        let State::BackingOff(plan) = &mut self.state else {
-            return Next::Stay;
-        };
-        plan.is_next |= is_fair;
-        let blocked_on = plan.blocked_on;
         let at = if !self.could_win_without(cx, blocked_on) {
             if is_fair {
                 soon(cx)
