@@ -376,32 +376,30 @@ impl Context {
         self.on_release_timeout(id);
     }
 
-    /// A node has executed a handover that included this release.
+    /// A node has answered a handover that included this release, or will not answer it.
     pub(crate) fn on_handover_answer(
         &mut self,
         node: NodeId,
         id: Id,
-        released: ReleaseReply,
-        acquired: AcquireReply,
+        answer: Result<(ReleaseReply, AcquireReply), CommandError>,
     ) {
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
-        match release.on_handover(self.now, &mut self.nodes, node, (released, acquired)) {
-            HandoverResult::Executed => return self.on_release_answer(node, id, Ok(released)),
-            HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
-            HandoverResult::Unreplicated => {}
+        match answer {
+            Ok(replies) => match release.on_handover(self.now, &mut self.nodes, node, replies) {
+                HandoverResult::Executed => return self.on_release_answer(node, id, Ok(replies.0)),
+                HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
+                HandoverResult::Unreplicated => {}
+            },
+            // the node has refused both parts, so it gets the release on its own, which it may accept
+            Err(CommandError::Refused(error)) => {
+                release.on_handover_refused(self.now, &mut self.nodes, node, &error);
+                self.send_release(id, self.nodes.connected.intersection(node.into()), true);
+            }
+            Err(error) => return self.on_release_answer(node, id, Err(error)),
         }
         self.settle_release(id);
-    }
-
-    /// Sends the release on its own to a node that has refused a handover.
-    pub(crate) fn resend_release(&mut self, node: NodeId, id: Id, error: &ServerError) {
-        if let Some(release) = self.releases.get_mut(id) {
-            release.on_handover_refused(self.now, &mut self.nodes, node, error);
-            self.send_release(id, self.nodes.connected.intersection(node.into()), true);
-            self.settle_release(id);
-        }
     }
 
     pub(crate) fn on_release_timeout(&mut self, id: Id) {

@@ -399,25 +399,12 @@ impl Locks {
                 });
                 self.renew_waiting(node);
             }
-            Answer::HandOver(Ok((released, acquired))) => {
+            Answer::HandOver(answer) => {
                 if let Some(release) = id.release {
-                    self.cx
-                        .on_handover_answer(node, release, released, acquired);
+                    self.cx.on_handover_answer(node, release, answer.clone());
                 }
-                return self.handle_answer(now, node, id, Answer::Acquire(Ok(acquired)));
-            }
-            Answer::HandOver(Err(error)) => {
-                match (id.release, error.server()) {
-                    // the node has refused both parts, so it gets the release on its own, which it may accept
-                    (Some(release), Some(error)) => {
-                        self.cx.resend_release(node, release, error);
-                    }
-                    (Some(release), None) => {
-                        self.cx.on_release_answer(node, release, Err(error.clone()));
-                    }
-                    (None, _) => {}
-                }
-                return self.handle_answer(now, node, id, Answer::Acquire(Err(error)));
+                let acquired = answer.map(|(_, acquired)| acquired);
+                return self.handle_answer(now, node, id, Answer::Acquire(acquired));
             }
             Answer::Inspect(answer) => {
                 self.inspections
