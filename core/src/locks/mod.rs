@@ -577,21 +577,14 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.missed_round.remove(node);
-        match &answer {
-            RoundAnswer::RaiseCounter(Err(error))
-            | RoundAnswer::Script(Err(error))
-            | RoundAnswer::Set(Err(error)) => {
-                if let Some(error) = error.server() {
-                    self.cx.watch_errors(node, Some(error));
-                }
-            }
-            RoundAnswer::RaiseCounter(Ok(_))
-            | RoundAnswer::Script(Ok(_))
-            | RoundAnswer::Set(Ok(_)) => {
-                if self.cx.nodes.refusing.contains(node) {
-                    self.cx.watch_errors(node, None);
-                }
-            }
+        let error = match &answer {
+            RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer.as_ref().err(),
+            RoundAnswer::Script(answer) => answer.as_ref().err(),
+        };
+        match error {
+            Some(CommandError::Refused(error)) => self.cx.watch_errors(node, Some(error)),
+            None if self.cx.nodes.refusing.contains(node) => self.cx.watch_errors(node, None),
+            Some(_) | None => {}
         }
         let (id, attempt) = (command.sender, command.attempt);
         let next = self.table.with(id, |lock| match lock {
