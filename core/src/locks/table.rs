@@ -138,32 +138,21 @@ impl Table {
         view
     }
 
-    /// Finds a lock and changes it, and then sets its timer. `None` if the lock has ended. Each change of a lock goes through
-    /// this function, so its timer is always right.
-    fn change<T>(
-        &mut self,
-        id: Id,
-        act: impl FnOnce(&mut TableEntry, &mut Slab<Acquisition>) -> Option<T>,
-    ) -> Option<T> {
-        let entry = self.entries.get_mut(id)?;
-        let result = act(entry, &mut self.acquisitions);
-        let deadline = match &entry.phase {
-            Phase::Acquiring(slot) => self.acquisitions.get(*slot)?.next_deadline(),
-            Phase::Granted(lease) => lease.next_deadline(),
+    /// Lets a lock act, and then sets its timer. `None` if the lock has ended. Except for its [`grant`](Self::grant), each change
+    /// of a lock goes through this function, so its timer is always right.
+    pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
+        let (result, deadline) = match &mut self.entries.get_mut(id)?.phase {
+            Phase::Acquiring(slot) => {
+                let lock = self.acquisitions.get_mut(*slot)?;
+                (act(Lock::Acquiring(lock)), lock.next_deadline())
+            }
+            Phase::Granted(lease) if lease.is_held => {
+                (act(Lock::Held(lease)), lease.next_deadline())
+            }
+            Phase::Granted(lease) => (act(Lock::Lost(lease)), lease.next_deadline()),
         };
         self.entries.set_timer(id, deadline);
-        result
-    }
-
-    /// Lets a lock act. `None` if it has ended.
-    pub(super) fn with<T>(&mut self, id: Id, act: impl FnOnce(Lock<'_>) -> T) -> Option<T> {
-        self.change(id, |entry, acquisitions| {
-            Some(act(match &mut entry.phase {
-                Phase::Acquiring(slot) => Lock::Acquiring(acquisitions.get_mut(*slot)?),
-                Phase::Granted(lease) if lease.is_held => Lock::Held(lease),
-                Phase::Granted(lease) => Lock::Lost(lease),
-            }))
-        })
+        Some(result)
     }
 
     /// Lets a lock act if it is not granted yet.
@@ -186,18 +175,20 @@ impl Table {
         cx: &mut Context,
         validity: Validity,
     ) -> Option<(Id, Contention, Duration)> {
-        self.change(id, |entry, acquisitions| {
-            let Phase::Acquiring(slot) = entry.phase else {
-                return None;
-            };
-            let acquisition = acquisitions.get(slot)?;
-            let contention = acquisition.history().contention;
-            let queue = entry.position.queue();
-            let for_queue = queue.map(|it| (it, contention, acquisition.waited_for_others()));
-            entry.phase = Phase::Granted(Lease::start(cx, acquisition, validity)?);
-            acquisitions.remove(slot);
-            for_queue
-        })
+        let entry = self.entries.get_mut(id)?;
+        let Phase::Acquiring(slot) = entry.phase else {
+            return None;
+        };
+        let acquisition = self.acquisitions.get(slot)?;
+        let contention = acquisition.history().contention;
+        let queue = entry.position.queue();
+        let for_queue = queue.map(|it| (it, contention, acquisition.waited_for_others()));
+        let lease = Lease::start(cx, acquisition, validity)?;
+        let deadline = lease.next_deadline();
+        entry.phase = Phase::Granted(lease);
+        self.entries.set_timer(id, deadline);
+        self.acquisitions.remove(slot);
+        for_queue
     }
 
     pub(super) fn remove(&mut self, id: Id) {
@@ -237,9 +228,7 @@ impl Table {
     /// Notes that a lock is in this key queue. With `None`, other locks do not wait for it any more. Returns its former queue.
     pub(super) fn set_queue(&mut self, id: Id, queue: Option<Id>) -> Option<Id> {
         let position = queue.map_or(Position::OUTSIDE, Position::InQueue);
-        let former = self.change(id, |entry, _| {
-            Some(mem::replace(&mut entry.position, position))
-        })?;
+        let former = mem::replace(&mut self.entries.get_mut(id)?.position, position);
         self.leave(former);
         former.queue()
     }
