@@ -27,11 +27,12 @@ const SILENT: CommandError = CommandError::NotSent(Problem::Silent);
 /// The inspections that some nodes have not answered yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inspections {
-    running: Slab<Inspection>,
+    /// The timer of an inspection ends it without all answers.
+    pub(super) running: Slab<Inspection>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Inspection {
+pub(super) struct Inspection {
     keys: Keys,
     purpose: InspectFor,
     asked: Instant,
@@ -42,15 +43,6 @@ struct Inspection {
 }
 
 impl Inspections {
-    pub(super) fn len(&self) -> usize {
-        self.running.len()
-    }
-
-    /// When the next inspection ends without all answers.
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.running.next_timeout()
-    }
-
     /// Asks every connected voter of these keys, including nodes in quarantine.
     pub(super) fn start(
         &mut self,

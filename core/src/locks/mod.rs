@@ -276,7 +276,7 @@ impl Locks {
         let (key, limit) = (key.into().into(), self.cx.config.limits.in_flight);
         self.closing.check()?;
         check_keys(&self.cx.config, &key)?;
-        if self.inspections.len() >= limit {
+        if self.inspections.running.len() >= limit {
             return Err(RequestError::TooManyInspections { limit });
         }
         self.inspections
@@ -506,7 +506,7 @@ impl Locks {
             self.cx.nodes.timers.next(),
             self.table.entries.next_timeout(),
             self.queues.queues.next_timeout(),
-            self.inspections.next_timeout(),
+            self.inspections.running.next_timeout(),
             self.cx.releases.next_timeout(),
             close_by,
         ];
