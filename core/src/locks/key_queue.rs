@@ -114,7 +114,7 @@ impl KeyQueue {
     }
 
     /// When the turn or the head start ends. The queue stays until then, because the next request of a loop must find it.
-    pub(super) fn stays_until(&self) -> Instant {
+    fn stays_until(&self) -> Instant {
         self.turn_ends
             .unwrap_or(Instant::ORIGIN)
             .max(self.yields_until)
@@ -126,8 +126,14 @@ impl KeyQueue {
     }
 
     /// Whether a lock waits behind the front, or a lock of several keys listens to this key.
-    pub(super) fn has_others(&self) -> bool {
+    fn has_others(&self) -> bool {
         !self.waiting.is_empty() || !self.subscribers.is_empty()
+    }
+
+    /// Whether a lock waits for messages about this key.
+    pub(super) fn needs_messages(&self, locks: &Table) -> bool {
+        let front = self.front.and_then(|front| locks.get(front).acquisition);
+        front.is_some() || self.has_others()
     }
 
     /// Whether no lock wants the key.
@@ -232,13 +238,22 @@ impl KeyQueues {
         Some(self.subscribed.contains(&self.find(keys.first())?))
     }
 
-    /// Removes a queue that no lock needs. A queue with a subscription, a turn or a head start stays for a while.
+    /// Removes a queue that no lock needs. A queue with a subscription, a turn or a head start stays for a while, because the
+    /// next lock may soon want the key.
     pub(super) fn tidy(&mut self, locks: &Table, cx: &Context, id: Id) {
         let Some(queue) = self.queues.get(id) else {
             return;
         };
-        if self.subscribed.contains(&id) || cx.now < queue.stays_until() {
-            self.keep_subscription(locks, cx, id);
+        let is_subscribed = self.subscribed.contains(&id);
+        if is_subscribed || cx.now < queue.stays_until() {
+            if !queue.needs_messages(locks) && !self.queues.has_timer(id) {
+                let at = if is_subscribed {
+                    cx.now + self.idle_time(cx)
+                } else {
+                    queue.stays_until()
+                };
+                self.queues.set_timer(id, at);
+            }
         } else if queue.is_empty() {
             self.by_key.remove(&queue.key);
             self.queues.remove(id);

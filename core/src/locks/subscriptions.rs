@@ -132,7 +132,7 @@ impl KeyQueues {
         if cx.nodes.can_push().contains(node) {
             self.refusing.remove(node);
             for id in self.subscribed.clone() {
-                if self.needs_messages(locks, id) {
+                if self.get(id).is_some_and(|it| it.needs_messages(locks)) {
                     self.subscribe_queue(locks, cx, id);
                 }
             }
@@ -172,37 +172,19 @@ impl KeyQueues {
     /// Ends subscriptions that were not needed for a while, unless a lock needs them again.
     pub(super) fn on_timeout(&mut self, locks: &Table, cx: &mut Context) {
         while let Some(id) = self.queues.pop_due(cx.now) {
-            if self.needs_messages(locks, id) {
-                continue;
-            }
-            if let Some(queue) = self.get_mut(id) {
+            if let Some(queue) = self.get_mut(id).filter(|it| !it.needs_messages(locks)) {
                 let to = core::mem::take(&mut queue.subscribed_on).intersection(cx.nodes.connected);
                 let keys = queue.key.clone().into();
                 cx.send(Command::new((id, 0), to, keys, Instruction::Unsubscribe));
+                self.subscribed.remove(&id);
+                self.tidy(locks, cx, id);
             }
-            self.subscribed.remove(&id);
-            self.tidy(locks, cx, id);
-        }
-    }
-
-    /// Keeps a queue with an unused subscription, a turn or a head start for a while, because the next lock may soon want the key.
-    pub(super) fn keep_subscription(&mut self, locks: &Table, cx: &Context, id: Id) {
-        if !self.needs_messages(locks, id)
-            && !self.queues.has_timer(id)
-            && let Some(queue) = self.get(id)
-        {
-            let at = if self.subscribed.contains(&id) {
-                cx.now + self.idle_time(cx)
-            } else {
-                queue.stays_until()
-            };
-            self.queues.set_timer(id, at);
         }
     }
 
     /// How long an unused subscription stays. Above half of the limit, that time falls toward zero. Otherwise unused subscriptions
     /// would fill the limit, and new waiters would have to poll.
-    fn idle_time(&self, cx: &Context) -> Duration {
+    pub(super) fn idle_time(&self, cx: &Context) -> Duration {
         let (longest, limit) = (
             cx.config.timing.idle_subscription,
             cx.config.limits.channels,
@@ -212,14 +194,5 @@ impl KeyQueues {
             (Ok(free), Ok(half)) if free < half => longest / half * free,
             _ => longest,
         }
-    }
-
-    /// Whether a lock waits for messages about this key.
-    fn needs_messages(&self, locks: &Table, id: Id) -> bool {
-        let Some(queue) = self.get(id) else {
-            return false;
-        };
-        let front = queue.front.and_then(|front| locks.get(front).acquisition);
-        front.is_some() || queue.has_others()
     }
 }
