@@ -478,31 +478,20 @@ impl Lease {
     /// Renews the lease if the nodes have capacity for another renewal. Otherwise the lease waits, and each answer lets the most
     /// urgent lease go on. `locks` is the number of locks in the client.
     pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) {
-        let group = cx.group(&self.keys, cx.nodes.connected);
-        if cx.renewals.have_capacity(group, locks) {
-            self.renew_or_retry(cx);
-        } else {
-            self.renew_at = Instant::NEVER;
+        let (ttl, connected, renewing) = (self.wanted, cx.nodes.connected, self.upkeep.renewing);
+        let group = cx.group(&self.keys, connected);
+        self.renew_at = Instant::NEVER;
+        if !cx.renewals.have_capacity(group, locks) {
             let waiting = &mut cx.renewals.waiting;
             waiting.wait(self.id.index(), group, self.validity.lost_at);
-        }
-    }
-
-    /// Renews the lease. If the last attempt is still pending or has just failed, only asks the nodes whose vote is missing,
-    /// because the votes of the others still count.
-    fn renew_or_retry(&mut self, cx: &mut Context) {
-        let ttl = self.wanted;
-        let connected = cx.nodes.connected;
-        let group = cx.group(&self.keys, connected);
-        let renewing = self.upkeep.renewing;
-        if let Some(renewal) = &mut self.upkeep.renewal
+        } else if let Some(renewal) = &mut self.upkeep.renewal
             && renewal.outcome != Decision::Won
             && (renewal.ttl, renewal.group) == (ttl, group)
             && (renewal.outcome == Decision::Pending
                 || cx.now < renewal.started + ttl.as_duration() / 4)
         {
+            // The last attempt is still pending or has just failed. Its votes still count, so ask only the other nodes.
             let to = renewal.retry(connected, renewing);
-            self.renew_at = Instant::NEVER;
             self.ask_to_renew(cx, to, false);
             self.settle_renewal(cx);
         } else {
