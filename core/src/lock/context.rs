@@ -455,15 +455,12 @@ impl Context {
     /// In a cluster, sends a release to the node that now has the slot, unless a node still owes an answer. A slot moves together
     /// with its keys.
     pub(crate) fn retarget_release(&mut self, id: Id) {
-        let connected = self.nodes.connected;
-        let Some(release) = self.releases.get(id) else {
-            return;
-        };
-        let voters = self.group(&release.keys, connected).voters;
-        if self.topology.is_cluster()
+        if let Topology::Cluster(map) = &self.topology
             && let Some(release) = self.releases.get_mut(id)
             && release.pending.is_empty()
         {
+            let (connected, members) = (self.nodes.connected, self.nodes.members);
+            let voters = map.group(release.keys.first(), connected, members).voters;
             release.redirects = Redirects::NONE;
             if release.targets != voters {
                 release.retarget(voters);

@@ -86,16 +86,14 @@ impl FormerHolder {
 
     /// A node has granted the lock, in a round that may still be lost.
     pub(crate) fn on_granted(&mut self, now: Instant, node: NodeId, attempt: u32) {
-        if self.sighting(node).is_some_and(|it| it.attempt > attempt) {
-            // this grant has waited for replicas, and the other owner came after it
+        // a sighting in a later round stays: this grant has waited for replicas, and the other owner came after it
+        let Some(seen) = self.sighting(node).filter(|it| it.attempt <= attempt) else {
             return;
-        }
+        };
         // Where the lease has ended, there is no release to report. The server's clock may be faster than ours.
-        if let Some(Sighting { at, left, .. }) = self.sighting(node)
-            && at + left * 15 / 16 > now
-        {
+        if seen.at + seen.left * 15 / 16 > now {
             self.deleted_on.insert(node);
-            self.notices_by = self.notices_by.max(now + next_renewal_within(left));
+            self.notices_by = self.notices_by.max(now + next_renewal_within(seen.left));
         }
         self.forget(node.into());
     }
