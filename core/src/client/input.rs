@@ -68,9 +68,6 @@ impl CoreClient {
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
             link.succeed(now, &self.config.timing);
-            if let Some(credentials) = link.next_login.take() {
-                self.set_credentials(now, node, credentials);
-            }
             self.watch(node);
             if !self.waits_for_map(node) {
                 self.offer_to_locks(node);

@@ -27,7 +27,7 @@ use crate::request::{AcquireRequest, ExtendRequestError, InspectFor, RequestErro
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::timers::Timers;
-use crate::wire::command::{Command, CommandId, Operation, PING, TIME};
+use crate::wire::command::{Command, CommandId, Operation, PING};
 use crate::wire::reply::{Answer, CommandError};
 use crate::wire::server_error::ServerError;
 
@@ -280,25 +280,14 @@ impl CoreClient {
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
-        link.credentials_change = true;
-        link.next_login = (link.phase == LinkPhase::Handshake).then(|| credentials.clone());
-        if link.session.is_ready() {
-            self.scratch.clear();
-            credentials.encode(&mut self.scratch);
-            link.session.send(now, NodeRequest::Login, &self.scratch);
-            // Some servers never answer a wrong `AUTH` (redis #15640). Then the client takes the reply to this `TIME` for that
-            // answer. It is not `OK`, so the login fails.
-            link.session
-                .send(now, NodeRequest::Lock(CommandId::CLOCK), TIME);
-            // `Debug` must not show the password
-            self.scratch.clear();
-            link.session.set_credentials(credentials);
-            self.watch(node);
-            return;
-        }
         link.session.set_credentials(credentials);
-        let problem = self.locks.problem(node);
-        if link.phase == LinkPhase::Waiting && problem.is_some_and(|it| it.is_permanent()) {
+        link.credentials_change = true;
+        link.needs_login = link.phase == LinkPhase::Handshake;
+        let is_refused = self.locks.problem(node).is_some_and(|it| it.is_permanent());
+        if link.session.is_ready() {
+            link.log_in(now);
+            self.watch(node);
+        } else if link.phase == LinkPhase::Waiting && is_refused {
             // the server may accept these; if it has another reason to refuse us, the next handshake shows that again
             let again = link.fail(now, false, &self.config.timing, &mut self.random);
             self.link_timers.set(node.index(), again);
@@ -763,8 +752,7 @@ impl CoreClient {
             LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at.min(nudge_at)),
             LinkDuty::Heartbeat => {
                 // the answer also shows whether the clock of the server has jumped
-                link.session
-                    .send(now, NodeRequest::Lock(CommandId::CLOCK), TIME);
+                link.ask_for_time(now);
                 self.watch(node);
             }
             LinkDuty::Probe(next) => {

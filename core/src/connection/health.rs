@@ -4,18 +4,19 @@
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use bytes::BytesMut;
 
 use super::Session;
 use crate::cluster::endpoint::Endpoint;
-use crate::config::{Config, Credentials, NodeConfig, Timing};
+use crate::config::{Config, NodeConfig, Timing};
 use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::random::Random;
-use crate::wire::command::{CommandId, Operation};
+use crate::wire::command::{CommandId, Operation, TIME};
 use crate::wire::key_names::PADDING;
 use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
@@ -66,8 +67,8 @@ pub(crate) struct Link {
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
     pub(crate) deferred: Deferred,
-    /// Credentials that were set while the handshake was pending. The client logs in with them after it.
-    pub(crate) next_login: Option<Credentials>,
+    /// Whether credentials were set while the handshake was pending. The client logs in with them after it.
+    pub(crate) needs_login: bool,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
     pub(crate) credentials_change: bool,
     /// The end of the last connection that completed its handshake. A new node of a cluster inherits it from the others.
@@ -167,7 +168,7 @@ impl Link {
             counted: 0,
             phase: LinkPhase::Waiting,
             deferred: Deferred::default(),
-            next_login: None,
+            needs_login: false,
             credentials_change: false,
             last_accepted: None,
             connect_ends: Instant::NEVER,
@@ -176,6 +177,23 @@ impl Link {
             failures: 0,
             ready_since: Instant::NEVER,
         }
+    }
+
+    /// Sends `AUTH` with the credentials that were set last.
+    pub(crate) fn log_in(&mut self, now: Instant) {
+        if let Some(credentials) = &self.session.config.credentials {
+            let mut command = BytesMut::new();
+            credentials.encode(&mut command);
+            self.session.send(now, NodeRequest::Login, &command);
+            // Some servers never answer a wrong `AUTH` (redis #15640). Then the client takes the reply to this `TIME` for that
+            // answer. It is not `OK`, so the login fails.
+            self.ask_for_time(now);
+        }
+    }
+
+    pub(crate) fn ask_for_time(&mut self, now: Instant) {
+        let request = NodeRequest::Lock(CommandId::CLOCK);
+        self.session.send(now, request, TIME);
     }
 
     /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
@@ -210,7 +228,7 @@ impl Link {
         }
         let is_recent = |at| now < at + PASSWORD_CHANGE;
         // the next handshake uses the new credentials, which the server has not seen yet
-        let has_untried = self.next_login.take().is_some();
+        let has_untried = mem::take(&mut self.needs_login);
         has_untried || self.credentials_change && self.last_accepted.is_some_and(is_recent)
     }
 
@@ -254,6 +272,9 @@ impl Link {
             self.handshake_probes = if was_slow { 1 } else { HANDSHAKE_PROBES };
         }
         self.phase = LinkPhase::Ready;
+        if mem::take(&mut self.needs_login) {
+            self.log_in(now);
+        }
     }
 
     /// Whether the connection may be replaced by a new one, to learn more about the server: it has lasted for a while, and no
