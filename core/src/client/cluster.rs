@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use quorlock_resp::encode;
 
-use super::{CoreClient, Output};
+use super::CoreClient;
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::{Redirect, RedirectTarget};
 use crate::cluster::slots::SlotMap;
@@ -295,21 +295,15 @@ impl CoreClient {
         self.flush();
         let mut all = true;
         for node in nodes {
-            let Some(link) = self.links.get_mut(node.index()) else {
-                continue;
-            };
             let until = self.cluster.importing.get(&node);
             let imports = until.is_some_and(|until| *until > self.locks.cx.now);
-            if imports || link.phase == LinkPhase::Ready && link.session.in_flight() > 0 {
+            let has_to_answer =
+                |link: &Link| link.phase == LinkPhase::Ready && link.session.in_flight() > 0;
+            if imports || self.links.get(node.index()).is_some_and(has_to_answer) {
                 all = false;
                 continue;
             }
-            if link.has_connection() {
-                self.outputs.extend(link.conn.map(Output::Disconnect));
-            }
-            let unanswered = link.session.close();
-            link.phase = LinkPhase::Shut;
-            self.link_timers.set(node.index(), Instant::NEVER);
+            let unanswered = self.shut(node).into_iter().flatten();
             let why = Problem::Disconnected("it has no slots of the cluster".into());
             self.locks
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));

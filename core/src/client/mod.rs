@@ -504,7 +504,9 @@ impl CoreClient {
             }
         }
         if self.locks.is_closed() {
-            self.shut();
+            for node in NodeSet::first(self.links.len()) {
+                self.shut(node);
+            }
         }
     }
 
@@ -845,14 +847,14 @@ impl CoreClient {
         }
     }
 
-    fn shut(&mut self) {
-        for (index, link) in self.links.iter_mut().enumerate() {
-            if link.has_connection() {
-                let _unanswered = link.session.close();
-                self.outputs.extend(link.conn.map(Output::Disconnect));
-            }
-            link.phase = LinkPhase::Shut;
-            self.link_timers.set(index, Instant::NEVER);
+    /// Ends the connection to a node, if there is one, and never opens another. Returns its pending commands.
+    fn shut(&mut self, node: NodeId) -> Option<impl Iterator<Item = NodeRequest> + use<>> {
+        let link = self.links.get_mut(node.index())?;
+        if link.has_connection() {
+            self.outputs.extend(link.conn.map(Output::Disconnect));
         }
+        link.phase = LinkPhase::Shut;
+        self.link_timers.set(node.index(), Instant::NEVER);
+        Some(link.session.close())
     }
 }
