@@ -75,11 +75,8 @@ impl CoreClient {
     pub(super) fn follow_redirects(&mut self, node: NodeId, redirects: Vec<(CommandId, Redirect)>) {
         for (command, Redirect { slot, to, asking }) in redirects {
             let Some(to) = self.find(to) else {
-                self.fail_command(
-                    node,
-                    command,
-                    CommandError::NotSent(Problem::TooManyPrimaries),
-                );
+                let error = CommandError::NotSent(Problem::TooManyPrimaries);
+                self.fail_command(node, command, error);
                 continue;
             };
             if asking {
@@ -237,14 +234,14 @@ impl CoreClient {
         } else if has_map {
             self.make_room(self.nodes().difference(ready));
         }
-        if whole && primaries.iter().all(|node| self.is_ready(node)) {
+        if whole && primaries.difference(self.ready_nodes()).is_empty() {
             self.cluster.attempts = 0;
         } else {
             self.want_slots_later();
         }
         // With a map, the locks may use all ready seeds. Without one, they may use only this node, and follow its redirects.
-        for other in self.nodes() {
-            let is_new = self.is_ready(other) && self.locks.cx.nodes.info(other).is_none();
+        for other in self.ready_nodes() {
+            let is_new = self.locks.cx.nodes.info(other).is_none();
             if is_new && (other == node || !self.waits_for_map(other)) {
                 self.offer_to_locks(other);
             }
@@ -259,19 +256,17 @@ impl CoreClient {
     }
 
     fn ready_nodes(&self) -> NodeSet {
-        self.nodes()
-            .iter()
-            .filter(|node| self.is_ready(*node))
-            .collect()
+        self.nodes_with(|link| link.phase == LinkPhase::Ready)
     }
 
     /// The nodes that wait for their next attempt to connect.
     fn dead_nodes(&self) -> NodeSet {
-        let is_dead = |node: &NodeId| {
-            let link = self.links.get(node.index());
-            link.is_some_and(|link| !link.has_connection())
-        };
-        self.nodes().iter().filter(is_dead).collect()
+        self.nodes_with(|link| !link.has_connection())
+    }
+
+    fn nodes_with(&self, keeps: fn(&Link) -> bool) -> NodeSet {
+        let is_kept = |node: &NodeId| self.links.get(node.index()).is_some_and(keeps);
+        self.nodes().iter().filter(is_kept).collect()
     }
 
     /// If the client has no room for another node, forgets its map and drops these nodes. Otherwise it would never find a large
@@ -282,11 +277,6 @@ impl CoreClient {
             self.locks.set_slots(SlotMap::new());
             self.retire(useless);
         }
-    }
-
-    fn is_ready(&self, node: NodeId) -> bool {
-        let link = self.links.get(node.index());
-        link.is_some_and(|link| link.phase == LinkPhase::Ready)
     }
 
     /// Drops these nodes, which have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
