@@ -709,7 +709,7 @@ impl CoreClient {
 
     /// When the client asks the cluster for its slots next.
     fn slots_due(&self) -> Option<Instant> {
-        self.cluster.due().filter(|_| !self.locks.is_closed())
+        Some(self.cluster.due).filter(|at| *at != Instant::NEVER && !self.locks.is_closed())
     }
 
     /// The link of a connection, unless a newer connection has replaced it.

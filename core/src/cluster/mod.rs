@@ -19,7 +19,7 @@ use crate::time::Instant;
 const MOST_IGNORED: usize = 8;
 
 /// What the client knows of the cluster. A client without a cluster never changes this.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cluster {
     /// Nodes that have slots, as far as we know.
     pub(crate) primaries: NodeSet,
@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
     pub(crate) asked: Option<(NodeId, Instant)>,
     /// When the client asked for the map that it uses.
     pub(crate) map_asked_at: Instant,
-    /// When the client asks for the map next.
+    /// When the client asks for the map next, or `NEVER`.
     pub(crate) due: Instant,
     /// Something has changed since the client asked.
     pub(crate) wanted: bool,
@@ -51,27 +51,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            primaries: NodeSet::EMPTY,
-            ids: BTreeSet::new(),
-            in_trouble: NodeSet::EMPTY,
-            without_map: NodeSet::EMPTY,
-            ignored_maps: 0,
-            importing: BTreeMap::new(),
-            asked: None,
-            map_asked_at: Instant::ORIGIN,
             due: Instant::NEVER,
-            wanted: false,
-            attempts: 0,
-            stuck_since: None,
-            fallback_seeds: NodeSet::EMPTY,
+            ..Self::default()
         }
-    }
-
-    /// When the client asks for the map next.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        Some(self.due).filter(|at| *at != Instant::NEVER)
     }
 
     /// Whether the client may use a map. Its sender may have joined another cluster, or may have got the address of a former

@@ -51,7 +51,7 @@ pub enum NodeState {
 }
 
 /// Whether a connected node may vote for new locks.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Trust {
     /// The client has asked whether the node is armed.
     Arming,
@@ -60,6 +60,7 @@ enum Trust {
     /// The node does not vote, for a reason other than lost keys.
     Excluded(Problem),
     /// The node votes for new locks.
+    #[default]
     Trusted,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Nodes {
     pub(crate) timers: Timers,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct NodeEntry {
     /// Why the connection does not accept commands, if it does not.
     problem: Option<Problem>,
@@ -127,23 +128,11 @@ struct NodeEntry {
 
 impl NodeEntry {
     /// A node that is being connected.
-    const fn new() -> Self {
+    fn new() -> Self {
         Self {
             problem: Some(Problem::Connecting),
-            trust: Trust::Trusted,
-            info: None,
-            last_error: None,
-            refusal: None,
             message_due: Instant::NEVER,
-            unconfirmed_until: Instant::ORIGIN,
-            ended: None,
-            former: Vec::new(),
-            incarnation: None,
-            clock: None,
-            read_clock_at: Instant::ORIGIN,
-            is_skewed: false,
-            forced_quarantine: None,
-            suspect_clock: None,
+            ..Self::default()
         }
     }
 }
