@@ -37,7 +37,7 @@ pub struct Session<T> {
     decoder: Decoder,
     handshake: Option<Handshake>,
     /// The last connection that has completed its handshake.
-    identity: Identity,
+    identity: Option<Identity>,
     /// What the server has reported about itself on this connection.
     info: ServerInfo,
     queue: VecDeque<Expected<T>>,
@@ -50,8 +50,6 @@ pub struct Session<T> {
     /// Whether the socket accepts no more bytes for now.
     is_full: bool,
     ready: bool,
-    /// Whether this connection or an earlier one has completed its handshake.
-    was_ready: bool,
     answered: Instant,
 }
 
@@ -98,7 +96,7 @@ impl<T> Session<T> {
             needs: Needs::default(),
             decoder: Decoder::new(limits),
             handshake: None,
-            identity: Identity::default(),
+            identity: None,
             info: ServerInfo::default(),
             queue: VecDeque::new(),
             input: BytesMut::new(),
@@ -106,7 +104,6 @@ impl<T> Session<T> {
             unwritten: 0,
             is_full: false,
             ready: false,
-            was_ready: false,
             answered: Instant::ORIGIN,
         }
     }
@@ -133,7 +130,8 @@ impl<T> Session<T> {
         self.is_full = false;
         self.ready = false;
         self.answered = now;
-        let handshake = Handshake::start(self.identity, &self.config, self.needs, &mut self.out);
+        let previous = self.identity.unwrap_or_default();
+        let handshake = Handshake::start(previous, &self.config, self.needs, &mut self.out);
         self.handshake = Some(handshake);
         self.expect(now, CommandKind::Handshake);
     }
@@ -275,10 +273,10 @@ impl<T> Session<T> {
                 Err(error) => break Err(error),
                 Ok(false) => {}
                 Ok(true) => {
-                    self.identity = handshake.identity;
+                    self.identity = Some(handshake.identity);
                     self.info = core::mem::take(&mut handshake.info);
                     self.handshake = None;
-                    (self.ready, self.was_ready) = (true, true);
+                    self.ready = true;
                     on(Received::Ready);
                 }
             }
@@ -360,17 +358,15 @@ impl<T> Session<T> {
 
     /// Whether the server has answered anything on this connection.
     fn has_answered(&self) -> bool {
-        !self
-            .handshake
-            .as_ref()
-            .is_some_and(Handshake::is_first_question)
+        let handshake = self.handshake.as_ref();
+        !handshake.is_some_and(Handshake::is_first_question)
     }
 
     /// The reason why the connection has ended, for the user. Adds a hint if the server never answered: TLS ports and proxies
     /// such as twemproxy just hang up.
     #[must_use]
     pub fn explain_end(&self, reason: &str) -> Box<str> {
-        if self.has_answered() || self.was_ready || self.config.tls {
+        if self.has_answered() || self.identity.is_some() || self.config.tls {
             return reason.into();
         }
         alloc::format!(
@@ -384,7 +380,7 @@ impl<T> Session<T> {
     fn explain_timeout(&self) -> &'static str {
         if self.has_answered() {
             "the handshake took too long: the server may be slow or far away, or its writes may be paused"
-        } else if self.was_ready || self.config.tls {
+        } else if self.identity.is_some() || self.config.tls {
             "it did not answer in time"
         } else {
             "it did not answer in time: does Redis or Valkey listen there, and without TLS?"
