@@ -301,7 +301,7 @@ impl CoreClient {
         if let Some(link) = self.link(conn)
             && matches!(link.phase, LinkPhase::Handshake | LinkPhase::Stalled)
         {
-            link.answered_elsewhere(now);
+            link.probe_answered_at = Some(now);
             self.link_timers.set(conn.node().index(), now);
         }
     }
@@ -758,7 +758,7 @@ impl CoreClient {
                 self.watch(node);
             }
             LinkDuty::Probe(next) => {
-                link.probe_again_at(next);
+                link.probe_at = next;
                 self.link_timers.set(node.index(), next.min(nudge_at));
                 self.outputs.extend(link.conn.map(Output::Probe));
             }

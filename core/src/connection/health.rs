@@ -90,9 +90,9 @@ pub(crate) struct Link {
     /// The encoded commands that count the replicas; empty if no replicas are needed.
     waits: Vec<(NodeRequest, BytesMut)>,
     /// When the client next tries a second connection, if this one is still silent.
-    probe_at: Instant,
+    pub(crate) probe_at: Instant,
     /// When the server last answered on a second connection.
-    probe_answered_at: Option<Instant>,
+    pub(crate) probe_answered_at: Option<Instant>,
     /// When the client last sent a `PING` to [nudge](Self::nudge) the server.
     nudged: Instant,
 }
@@ -395,16 +395,6 @@ impl Link {
             .probe_answered_at
             .filter(|probed| *probed > silent_since)?;
         Some(probed + LAST_CHANCE)
-    }
-
-    /// A second connection was tried. Tries again at `next` if this one is still silent.
-    pub(crate) const fn probe_again_at(&mut self, next: Instant) {
-        self.probe_at = next;
-    }
-
-    /// The server has answered on a second connection.
-    pub(crate) fn answered_elsewhere(&mut self, now: Instant) {
-        self.probe_answered_at = Some(now);
     }
 
     /// Whether a stalled node has answered enough to be used again.
