@@ -19,7 +19,6 @@ use crate::nodes::server_info::ClockSample;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::wire::command::{CommandId, Operation};
-use crate::wire::replication::Replication;
 use crate::wire::reply::{
     AcquireReply, Answer, CommandError, ExtendReply, ReleaseReply, TimedAnswer, UnexpectedReply,
 };
@@ -44,7 +43,6 @@ impl CoreClient {
             node,
             locks: &mut self.locks,
             endpoint: link.endpoint.as_ref(),
-            replication: self.config.replication,
             deferred: &mut link.deferred,
             few_counters_until: &mut self.few_counters_until,
             found: Found::default(),
@@ -115,7 +113,6 @@ struct Reader<'a> {
     locks: &'a mut Locks,
     /// The address of the node, in a cluster.
     endpoint: Option<&'a Endpoint>,
-    replication: Option<Replication>,
     deferred: &'a mut Deferred,
     /// See [`CoreClient::few_counters_until`].
     few_counters_until: &'a mut Instant,
@@ -187,7 +184,7 @@ impl Reader<'_> {
                         | Answer::Extend(Ok(ExtendReply::Extended))
                         | Answer::HandOver(Ok((_, AcquireReply::Granted)))
                         | Answer::Repair(Ok(AcquireReply::Granted))),
-                    ) if self.replication.is_some() => {
+                    ) if self.locks.cx.config.replication.is_some() => {
                         self.deferred.granted.push_back((command, answer));
                     }
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
@@ -256,11 +253,8 @@ impl Reader<'_> {
         if self.locks.is_closed() {
             return;
         }
-        let (now, node, answered) = (
-            self.now,
-            self.node,
-            count.min(self.deferred.coalesced.len()),
-        );
+        let (now, node) = (self.now, self.node);
+        let answered = count.min(self.deferred.coalesced.len());
         match (operation, value) {
             (Operation::RaiseCounter, Value::Integer(raised)) => {
                 // if a counter was not raised, the client asks by script for each lock
@@ -319,7 +313,7 @@ impl Reader<'_> {
     /// Completes the answers to all earlier grants with the number of replicas. Other answers were passed on before.
     fn count_replicas(&mut self, value: Value<'_>) {
         self.deferred.pending_waits = self.deferred.pending_waits.saturating_sub(1);
-        let Some(replication) = self.replication else {
+        let Some(replication) = self.locks.cx.config.replication else {
             return;
         };
         for (command, answer) in self.deferred.granted.drain(..) {

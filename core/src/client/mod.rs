@@ -640,13 +640,10 @@ impl CoreClient {
     ) -> Result<(), Problem> {
         let (now, operation) = (self.locks.cx.now, command.operation());
         let (limit, replication) = (self.config.limits.in_flight, self.config.replication);
-        let link = self
-            .links
-            .get_mut(node.index())
-            .ok_or(Problem::Connecting)?;
-        if !link.session.is_ready() {
+        let link = self.links.get_mut(node.index());
+        let Some(link) = link.filter(|link| link.session.is_ready()) else {
             return Err(Problem::Connecting);
-        }
+        };
         // New acquires may use only half of the limit, to leave capacity for their releases. Some commands are always sent: releases,
         // renewals and repairs (a held lock must not expire because of other locks), the `ZADD` after a `SET`, and subscriptions
         // (which have their own limit).
