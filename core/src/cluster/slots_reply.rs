@@ -6,11 +6,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use quorlock_resp::{Items, Value};
+use quorlock_resp::Value;
 
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::slots::HashSlot;
-use crate::wire::reply::integer;
+use crate::wire::reply::{array, integer};
 
 /// The words of the command.
 pub(crate) const COMMAND: [&[u8]; 2] = [b"CLUSTER", b"SLOTS"];
@@ -101,14 +101,6 @@ fn node(entry: Value<'_>) -> Option<Announced<'_>> {
         .next()
         .and_then(|it| it.as_pairs()?.get("ip")?.as_str());
     Some(Announced { host, port, id, ip })
-}
-
-/// Unlike [`Value::as_items`], this refuses sets and pushes.
-const fn array(value: Value<'_>) -> Option<Items<'_>> {
-    let Value::Array(items) = value else {
-        return None;
-    };
-    Some(items)
 }
 
 fn slot(value: Value<'_>) -> Option<HashSlot> {

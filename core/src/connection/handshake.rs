@@ -28,7 +28,7 @@ use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
 use crate::wire::key_names::COUNTERS;
 use crate::wire::replication::Replication;
-use crate::wire::reply::{integer, read_time};
+use crate::wire::reply::{array, integer, read_time};
 use crate::wire::script;
 use crate::wire::server_error::{ErrorKind, ServerError, printable};
 
@@ -357,9 +357,7 @@ fn field<'a>(reply: Value<'a>, name: &[u8]) -> Option<Value<'a>> {
     if let Value::Map(mut pairs) = reply {
         return pairs.find(|(key, _)| is_name(*key)).map(|(_, value)| value);
     }
-    let Value::Array(mut items) = reply else {
-        return None;
-    };
+    let mut items = array(reply)?;
     items.find(|key| is_name(*key))?;
     items.next()
 }

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use quorlock_resp::{Value, encode};
 
 use super::command::Operation;
-use super::reply::{AcquireReply, Answer, ExtendReply, integer};
+use super::reply::{AcquireReply, Answer, ExtendReply, array, integer};
 
 /// How many replicas of each node must have its grants, renewals, repairs and handovers.
 ///
@@ -125,9 +125,7 @@ impl Replication {
             return Some(0);
         }
         let replicas = if self.fsync {
-            let Value::Array(mut items) = reply else {
-                return None;
-            };
+            let mut items = array(reply)?;
             let (local, replicas) = (integer(items.next()?)?, integer(items.next()?)?);
             if local > 0 { replicas } else { 0 }
         } else {

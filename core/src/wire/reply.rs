@@ -192,22 +192,19 @@ impl TimedAnswer {
     /// # Errors
     /// The reply does not fit the command.
     pub fn read(operation: Operation, reply: Value<'_>) -> Result<Self, UnexpectedReply> {
-        let reply = if let Value::Error(line) | Value::BulkError(line) = reply {
-            let error = ServerError::new(line);
-            // a renewal reads only the keys of its lock, so other data has replaced one of them
-            let answer = if operation == Operation::Extend && error.is_wrong_type() {
-                Answer::Extend(Ok(ExtendReply::Missing))
-            } else {
-                Answer::none(operation, CommandError::Refused(error))
-            };
-            Some(Self {
-                answer,
-                server_us: None,
-            })
-        } else {
-            read_result(operation, reply)
+        let Some(error) = reply.as_error().map(ServerError::new) else {
+            return read_result(operation, reply).ok_or(UnexpectedReply { operation });
         };
-        reply.ok_or(UnexpectedReply { operation })
+        // a renewal reads only the keys of its lock, so other data has replaced one of them
+        let answer = if operation == Operation::Extend && error.is_wrong_type() {
+            Answer::Extend(Ok(ExtendReply::Missing))
+        } else {
+            Answer::none(operation, CommandError::Refused(error))
+        };
+        Ok(Self {
+            answer,
+            server_us: None,
+        })
     }
 }
 
@@ -274,13 +271,19 @@ fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer
 
 /// Reads the reply to `TIME`: seconds and microseconds. Returns microseconds since 1970.
 pub(crate) fn read_time(reply: Value<'_>) -> Option<u64> {
-    let Value::Array(items) = reply else {
-        return None;
-    };
+    let items = array(reply)?;
     let mut numbers = items.map(|item| core::str::from_utf8(bulk(item)?).ok()?.parse().ok());
     let (seconds, micros): (u64, u64) = numbers.next()?.zip(numbers.next()?)?;
     let seconds = seconds.saturating_mul(1_000_000);
     Some(seconds.saturating_add(micros % 1_000_000))
+}
+
+/// Unlike [`Value::as_items`], this refuses sets and pushes.
+pub(crate) const fn array(value: Value<'_>) -> Option<Items<'_>> {
+    let Value::Array(items) = value else {
+        return None;
+    };
+    Some(items)
 }
 
 fn bulk(value: Value<'_>) -> Option<&[u8]> {
