@@ -159,22 +159,20 @@ impl Handshake {
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
             (_, Some(error)) if error.is_unavailable() => return Err(SessionError::Refused(error)),
-            (HandshakeStep::Hello, None)
-                if field(reply, b"mode").map(text) == Some(b"sentinel") =>
-            {
-                return Err(OtherServer::Sentinel.into());
-            }
             (HandshakeStep::Hello, None) => {
+                let word = |name: &[u8]| field(reply, name).map(text);
+                let mode = word(b"mode");
+                if mode == Some(b"sentinel") {
+                    return Err(OtherServer::Sentinel.into());
+                }
                 self.identity.client_id = field(reply, b"id").and_then(integer);
-                if field(reply, b"server").map(text) == Some(b"valkey") {
-                    self.info
-                        .note_valkey_version(field(reply, b"version").map(text));
+                if word(b"server") == Some(b"valkey") {
+                    self.info.note_valkey_version(word(b"version"));
                 }
                 // a replica of a cluster is a good seed, and redirects all locks
-                self.is_replica = field(reply, b"role").map(text) == Some(b"replica")
-                    && field(reply, b"mode").map(text) != Some(b"cluster");
+                self.is_replica = word(b"role") == Some(b"replica") && mode != Some(b"cluster");
                 // some servers say `standalone` although they serve slots, so the client asks them
-                self.needs.cluster &= field(reply, b"mode").map(text) == Some(b"standalone");
+                self.needs.cluster &= mode == Some(b"standalone");
                 // some servers accept `HELLO 3` but stay with RESP2, which has no maps
                 self.send_setup(config, matches!(reply, Value::Map(_)), out);
             }
@@ -269,19 +267,13 @@ impl Handshake {
         // this comes first, because the user may have permissions in this database only
         if config.database != 0 {
             let database = config.database.to_string();
-            self.ask(
-                out,
-                HandshakeStep::Select,
-                &[b"SELECT", database.as_bytes()],
-            );
+            let select: [&[u8]; 2] = [b"SELECT", database.as_bytes()];
+            self.ask(out, HandshakeStep::Select, &select);
         }
         self.ask(out, HandshakeStep::InfoServer, &[b"INFO", b"server"]);
         self.ask(out, HandshakeStep::InfoMemory, &[b"INFO", b"memory"]);
-        self.ask(
-            out,
-            HandshakeStep::TryKill,
-            &[b"CLIENT", b"KILL", b"ID", NO_CLIENT],
-        );
+        let kill: [&[u8]; 4] = [b"CLIENT", b"KILL", b"ID", NO_CLIENT];
+        self.ask(out, HandshakeStep::TryKill, &kill);
         for script in script::ALL {
             let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
             self.ask(out, HandshakeStep::Optional, &command);
