@@ -320,55 +320,51 @@ impl Inspected {
     /// Whether a quorum of the nodes has no mark of a finished job. Then the job is not done, whatever the other nodes store.
     #[must_use]
     pub fn lacks_mark(&self) -> bool {
-        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        stored.filter(|it| !it.is_mark()).count() >= self.needed
+        self.stored().filter(|it| !it.is_mark()).count() >= self.needed
     }
 
     /// What the answers mean together.
     #[must_use]
     pub fn holder(&self) -> Holder {
-        let stored = || self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let leases_of = |owner: &Bytes| {
-            let own = stored().filter(|lock| lock.owner.as_ref() == Some(owner));
-            own.map(|lock| lock.left.unwrap_or(Duration::MAX))
-                .collect::<Vec<_>>()
-        };
-        let owners = stored().filter_map(|lock| lock.owner.as_ref());
+        let finite = |left: Duration| (left < Duration::MAX).then_some(left);
+        let owners = self.stored().filter_map(|lock| lock.owner.as_ref());
         let best = owners
-            .map(|owner| (owner, leases_of(owner)))
+            .map(|owner| (owner, self.leases(|it| it == owner)))
             .max_by_key(|(_, leases)| leases.len());
-        let unanswered = self.nodes.iter().filter(|(_, it)| it.is_err()).count();
+        let unanswered = self.nodes.len() - self.stored().count();
         let most = best.as_ref().map_or(0, |(_, leases)| leases.len());
-        match best {
-            Some((owner, mut leases)) if most >= self.needed => {
-                leases.sort_unstable_by(|one, other| other.cmp(one));
-                let last = leases.get(self.needed.saturating_sub(1)).copied();
-                if *owner == Owner::DONE.text()[..] {
-                    return Holder::Done(last.unwrap_or_default());
-                }
-                Holder::Held {
-                    owner: owner.clone(),
-                    left: last.filter(|left| *left < Duration::MAX),
-                }
+        if let Some((owner, leases)) = best.filter(|_| most >= self.needed) {
+            let last = leases.get(self.needed.saturating_sub(1)).copied();
+            if *owner == Owner::DONE.text()[..] {
+                return Holder::Done(last.unwrap_or_default());
             }
-            _ if stored().filter(|lock| lock.owner.is_none()).count() >= self.needed => {
-                Holder::Free
-            }
-            _ if most + unanswered < self.needed => {
-                let keys = stored().filter(|lock| lock.owner.is_some());
-                let mut leases: Vec<_> = keys.map(|it| it.left.unwrap_or(Duration::MAX)).collect();
-                leases.sort_unstable();
-                // a quorum can do without this many nodes
-                let spare = self.nodes.len().saturating_sub(self.needed);
-                leases
-                    .into_iter()
-                    .nth_back(spare)
-                    .map_or(Holder::Unknown, |left| {
-                        Holder::Blocked((left < Duration::MAX).then_some(left))
-                    })
-            }
+            let (owner, left) = (owner.clone(), last.and_then(finite));
+            return Holder::Held { owner, left };
+        }
+        if self.stored().filter(|lock| lock.owner.is_none()).count() >= self.needed {
+            return Holder::Free;
+        }
+        // a quorum can do without this many nodes
+        let spare = self.nodes.len().saturating_sub(self.needed);
+        match self.leases(|_| true).get(spare) {
+            Some(left) if most + unanswered < self.needed => Holder::Blocked(finite(*left)),
             _ => Holder::Unknown,
         }
+    }
+
+    /// The answers of those nodes that have answered.
+    fn stored(&self) -> impl Iterator<Item = &StoredLock> {
+        self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok())
+    }
+
+    /// How long the keys of some owners last, the longest first; `Duration::MAX` for a key that never expires.
+    fn leases(&self, counts: impl Fn(&Bytes) -> bool) -> Vec<Duration> {
+        let keys = self
+            .stored()
+            .filter(|it| it.owner.as_ref().is_some_and(&counts));
+        let mut leases: Vec<_> = keys.map(|it| it.left.unwrap_or(Duration::MAX)).collect();
+        leases.sort_unstable_by(|one, other| other.cmp(one));
+        leases
     }
 }
 
