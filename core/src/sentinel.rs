@@ -211,7 +211,7 @@ impl Sentinel {
 
 /// Reads the reply to `SENTINEL MASTER`, in which names and values alternate.
 fn epoch(reply: Value<'_>) -> Option<u64> {
-    let mut words = items(reply).ok()?.map(text);
+    let mut words = words(reply).ok()?;
     while words.next()? != Some("config-epoch") {
         words.next();
     }
@@ -223,9 +223,8 @@ fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
     if reply == Value::Null {
         return Err(SentinelError::UnknownName(name.into()));
     }
-    let mut items = items(reply)?;
-    let host = items.next().and_then(text);
-    let port = items.next().and_then(text);
+    let mut words = words(reply)?;
+    let (host, port) = (words.next().flatten(), words.next().flatten());
     if host == Some("") {
         return Err(SentinelError::Unresolved);
     }
@@ -234,12 +233,12 @@ fn address(name: &str, reply: Value<'_>) -> Result<Endpoint, SentinelError> {
 
 /// Reads a message. Returns the new address, if it is about this primary.
 fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelError> {
-    let mut items = items(reply)?;
-    if items.next().and_then(text) != Some("message") {
+    let mut parts = words(reply)?;
+    if parts.next().flatten() != Some("message") {
         return Ok(None);
     }
-    let channel = items.next().and_then(text);
-    let message = items.next().and_then(text).unwrap_or_default();
+    let channel = parts.next().flatten();
+    let message = parts.next().flatten().unwrap_or_default();
     // the name of a primary may have spaces
     let words: Vec<&str> = message.split(' ').collect();
     let ((Some(PROMOTIONS), [_, _, host, port, "@", named @ .., _, _])
@@ -254,20 +253,15 @@ fn switched(name: &str, reply: Value<'_>) -> Result<Option<Endpoint>, SentinelEr
     endpoint.map(Some).ok_or(SentinelError::Unexpected)
 }
 
-fn items(reply: Value<'_>) -> Result<quorlock_resp::Items<'_>, SentinelError> {
+/// The elements of a reply; `None` for each one that is no text.
+fn words(reply: Value<'_>) -> Result<impl Iterator<Item = Option<&str>>, SentinelError> {
+    let error = reply.as_error().map(ServerError::new);
     // a server that is no sentinel does not know the command
-    match reply
-        .as_error()
-        .map(ServerError::new)
-        .filter(|it| !it.lacks_command())
-    {
-        Some(error) => Err(SentinelError::Refused(error)),
-        None => reply.as_items().ok_or(SentinelError::Unexpected),
+    if let Some(error) = error.filter(|it| !it.lacks_command()) {
+        return Err(SentinelError::Refused(error));
     }
-}
-
-fn text(value: Value<'_>) -> Option<&str> {
-    core::str::from_utf8(value.as_bytes()?).ok()
+    let items = reply.as_items().ok_or(SentinelError::Unexpected)?;
+    Ok(items.map(|it| it.as_str()))
 }
 
 fn endpoint(host: Option<&str>, port: Option<&str>) -> Option<Endpoint> {
