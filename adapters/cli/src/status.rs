@@ -86,6 +86,8 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
+        // a node that redirects the probe may still have the key
+        refusals.retain(|(_, error)| lock.is_none() || error.code() != "MOVED");
         for (name, error) in refusals {
             note_problem(&mut nodes, &name, Problem::Server(error));
         }
@@ -139,7 +141,7 @@ async fn take_away(
 
 /// Sends probes to find the nodes that look ready but would refuse a lock. Such a node refuses all writes (it is full, can't
 /// save, lacks replicas, is a replica, or its cluster is down), has no Lua, or does not let this user read its clock or its token
-/// counters.
+/// counters. Or it has only a part of the keys, and `--cluster` is missing.
 ///
 /// Returns the names of these nodes, and their errors. It leaves out a node that does not answer within `limit`.
 async fn refused_writes(
@@ -165,6 +167,7 @@ async fn refused_writes(
     let is_cluster = observer.client.is_cluster();
     let is_refusal = |probe: &[&[u8]], error: &ServerError| match (probe, error.code()) {
         ([b"TIME"], code) => code == "NOPERM" || error.lacks_command(),
+        ([b"SET", ..], "MOVED") => !is_cluster,
         ([b"SET", ..], _) if error.lacks_command() => true,
         // in a cluster, the counters have other names
         ([b"ZSCORE", ..], code) => code == "NOPERM" || code == "WRONGTYPE" && !is_cluster,

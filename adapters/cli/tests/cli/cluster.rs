@@ -161,6 +161,22 @@ fn run_refuses_different_clusters_even_if_one_goes_silent() {
     assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
 }
 
+/// Each key is on one of these nodes only, so no lock can get a quorum.
+#[test]
+fn status_fails_if_the_primaries_of_a_cluster_are_given_as_a_quorum() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let urls: Vec<_> = cluster[..PRIMARIES].iter().map(Server::url).collect();
+    let ran = outcome(quorlock_on("status", &urls, &[]));
+    assert_eq!(ran.code(), 69, "{}", ran.stdout);
+    assert!(ran.stdout.contains("--cluster"), "{}", ran.stdout);
+    // this node has the key, so the lock works
+    let home = &urls[home_of(slot_of(&cluster[0], "job"))];
+    assert_ne!(home, &urls[home_of(slot_of(&cluster[0], "quorlock:probe"))]);
+    let ran = outcome(quorlock_on("status", slice::from_ref(home), &["job"]));
+    assert_eq!(ran.code(), 0, "{}", ran.stdout);
+}
+
 /// With a long `--wait`, the check would take a second.
 #[test]
 fn a_short_wait_shortens_the_check_of_the_seeds() {
