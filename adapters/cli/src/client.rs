@@ -160,6 +160,10 @@ impl Clients {
         Ok(Self { all, reporters })
     }
 
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &NodeGroup> {
+        self.all.iter().map(|(group, _)| group)
+    }
+
     /// A request for all keys as one lock.
     pub(crate) fn request(&self) -> MultiRequest {
         let requests = self

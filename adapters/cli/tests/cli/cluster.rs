@@ -1,6 +1,7 @@
 //! Locks on a Redis Cluster.
 
 use core::time::Duration;
+use std::net::TcpListener;
 use std::{slice, thread};
 
 use quorlock_tests::connection::{Connection, keys};
@@ -159,6 +160,20 @@ fn run_refuses_different_clusters_even_if_one_goes_silent() {
         run.join().unwrap()
     });
     assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
+}
+
+/// The user has forgotten one `s`. The check of the seeds would send the password without TLS.
+#[test]
+fn run_connects_to_no_seed_if_only_some_use_tls() {
+    let plain = TcpListener::bind("127.0.0.1:0").unwrap();
+    let urls = [
+        format!("rediss://:secret@127.0.0.1:{}", ports::free()),
+        format!("redis://:secret@{}", plain.local_addr().unwrap()),
+    ];
+    let ran = outcome(quorlock_on("run", &urls, &["--cluster", "job", "true"]));
+    assert_eq!(ran.code(), 64, "{}", ran.stderr);
+    plain.set_nonblocking(true).unwrap();
+    plain.accept().unwrap_err();
 }
 
 /// Each key is on one of these nodes only, so no lock can get a quorum.
