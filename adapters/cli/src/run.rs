@@ -88,9 +88,10 @@ fn start(
             "one of several keys has a line break: remove it, because QUORLOCK_KEYS has a line for each key",
         ));
     }
-    // a file from Windows has a byte order mark and carriage returns
+    // a file from Windows has a byte order mark and carriage returns, and text from a web page has other kinds of spaces
     let is_damaged = |key: &Bytes| {
-        key.trim_ascii() != key || String::from_utf8_lossy(key).contains(['\r', '\u{feff}'])
+        let text = String::from_utf8_lossy(key);
+        text.trim() != text || text.contains(['\r', '\u{200b}', '\u{2060}', '\u{feff}'])
     };
     if args.ticket.is_none() && keys.iter().any(is_damaged) {
         return Err(Failed::usage(format_args!(

@@ -72,7 +72,13 @@ fn mistakes_that_would_go_unnoticed() {
         let ran = run(("QUORLOCK_NODES", list), &["-n", "key", "true"]);
         assert_eq!(ran.code(), 64, "{list}: {}", ran.stderr);
     }
-    for key in ["key\r@day", "\u{feff}key", " key"] {
+    for key in [
+        "key\r@day",
+        "\u{feff}key",
+        " key",
+        "key\u{a0}",
+        "k\u{200b}ey",
+    ] {
         refuses(&[], &["--embedded", "1", key, "true"], 64, &["white space"]);
     }
     refuses(
