@@ -806,6 +806,10 @@ fn ticket(text: &str) -> Result<Ticket, String> {
     let ticket = text.parse();
     let ticket: Ticket = ticket.map_err(|error: TicketError| error.to_string())?;
     long_enough(ticket.ttl())?;
+    if ticket.key().contains(&0) {
+        let error = "its key has a NUL byte, which QUORLOCK_KEY can't hold: adopt this ticket with the library";
+        return Err(error.to_owned());
+    }
     Ok(ticket)
 }
 

@@ -89,6 +89,15 @@ fn mistakes_that_would_go_unnoticed() {
     );
 }
 
+/// The worker would adopt the lock, fail to start the command, and release the lock. No other worker could use the ticket then.
+#[test]
+fn a_ticket_whose_key_fits_no_variable_is_refused() {
+    let owner = format!("{}-{}", "1".repeat(32), "0".repeat(11));
+    let ticket = format!("quorlock-ticket-1:a%00b:10000:{}:5:{owner}", u64::MAX);
+    let arguments = ["--embedded=1", "-n", "--ticket", &ticket, "true"];
+    refuses(&[], &arguments, 64, &["NUL byte"]);
+}
+
 #[test]
 fn options_that_can_not_work() {
     let _turn = turn::take();
