@@ -171,12 +171,12 @@ pub(crate) fn is_inner() -> bool {
 /// inner `quorlock run` may inherit that variable. `command` must still have the variables that are empty or off.
 fn unread_variable(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
     const WITHOUT_VARIABLE: [&str; 5] = ["at_least", "every", "nodes", "permits", "shards"];
-    let given = matches.subcommand_matches("run").filter(|_| !is_inner())?;
+    let (subcommand, given) = matches.subcommand().filter(|_| !is_inner())?;
     let stem = |name: &str| {
         let letters = name.replace(['-', '_'], "").to_lowercase();
         letters.trim_end_matches('s').to_owned()
     };
-    let options = command.find_subcommand("run")?.get_arguments();
+    let options = command.find_subcommand(subcommand)?.get_arguments();
     let matters =
         |it: &&Arg| it.get_env().is_some() || WITHOUT_VARIABLE.contains(&it.get_id().as_str());
     let options: Vec<_> = options.filter(matters).collect();

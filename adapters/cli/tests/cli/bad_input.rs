@@ -89,6 +89,23 @@ fn mistakes_that_would_go_unnoticed() {
     );
 }
 
+/// `unlock` would ask another shard and call the lock free, and `arm` would store another longest lease.
+#[test]
+fn each_subcommand_refuses_a_misspelled_variable() {
+    for (name, words) in [
+        ("QUORLOCK_MAXTTL", &["arm"][..]),
+        ("QUORLOCK_REPLICA", &["list"]),
+        ("QUORLOCK_SHARDBY", &["status", "key"]),
+        ("QUORLOCK_SHARDBY", &["unlock", "key"]),
+    ] {
+        let mut command = quorlock();
+        command.env(name, "1").args(words);
+        let ran = outcome(command);
+        assert_eq!(ran.code(), 64, "{words:?}");
+        assert!(ran.stderr.contains(name), "{words:?}: {}", ran.stderr);
+    }
+}
+
 /// The worker would adopt the lock, fail to start the command, and release the lock. No other worker could use the ticket then.
 #[test]
 fn a_ticket_whose_key_fits_no_variable_is_refused() {
