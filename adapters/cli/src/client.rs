@@ -376,11 +376,11 @@ impl AdminConnection {
             Ok::<_, Infallible>(bytes.len())
         });
         while !output.is_empty() {
-            let written = poll_fn(|cx| self.stream.poll_write(cx, &output));
-            let written = within(self.patience, written).await?;
-            if written == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
+            let writing = poll_fn(|cx| self.stream.poll_write(cx, &output)).map(Ok);
+            let Ok(written @ 1..) = within(self.patience, writing).await? else {
+                // the server has hung up, but the read may still find its reason
+                break;
+            };
             output.advance(written);
         }
         let mut chunk = [0; CHUNK];

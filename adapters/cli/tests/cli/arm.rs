@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::thread;
 
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Options};
 use quorlock_tests::{ports, turn};
 use serde_json::Value;
@@ -176,6 +177,20 @@ fn every_node_is_told_of_within_the_time_given() {
     assert_eq!(error(0), "no answer in 500ms: try a longer --wait");
     assert!(error(2).contains("refused"), "{}", error(2));
     assert!(armed.took < Duration::from_secs(5), "{:?}", armed.took);
+}
+
+/// The server sends its reason and hangs up. On a Unix socket, our first write often fails then.
+#[test]
+fn a_node_without_room_for_clients_says_why() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let mut only_client = Connection::to(&fleet[0]);
+    only_client.order(&["CONFIG", "SET", "maxclients", "1"]);
+    let urls = [format!("unix://{}", fleet[0].socket().display())];
+    for _ in 0..20 {
+        let said = arm(&urls, &[]).stdout;
+        assert!(said.contains("max number of clients"), "{said}");
+    }
 }
 
 #[test]
