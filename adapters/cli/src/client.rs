@@ -125,6 +125,7 @@ pub(crate) struct Clients {
     all: Vec<(NodeGroup, Client)>,
     /// The tasks that report changes of the nodes, one for each client.
     reporters: Vec<JoinHandle<()>>,
+    report: Report,
 }
 
 impl Clients {
@@ -157,7 +158,11 @@ impl Clients {
             .iter()
             .map(|(_, client)| tokio::spawn(report_nodes(client.watch_nodes(), report.clone())))
             .collect();
-        Ok(Self { all, reporters })
+        Ok(Self {
+            all,
+            reporters,
+            report: report.clone(),
+        })
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &NodeGroup> {
@@ -188,7 +193,7 @@ impl Clients {
             !client.knows_all_slots() && client.nodes().iter().any(|it| it.problem.is_none())
         };
         if self.all.iter().any(|(_, client)| lacks_map(client)) {
-            tracing::warn!("{SLOTS_UNKNOWN}");
+            self.report.say(&report::warning(SLOTS_UNKNOWN, false));
         }
         let closing = self.all.iter().map(|(_, client)| client.close(patience));
         let mut unconfirmed = Vec::new();

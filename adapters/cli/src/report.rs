@@ -356,6 +356,12 @@ pub(crate) fn failed(failed: &Failed) -> Line {
     Line::new(failed.error.clone(), fields).urgent_if(true)
 }
 
+/// A problem that does not end `quorlock`. Unlike a line of the log, it shows with `--json`, and whatever `RUST_LOG` says.
+pub(crate) fn warning(text: &str, is_urgent: bool) -> Line {
+    let fields = Fields::of("event", "warning").with("warning", text);
+    Line::new(format!("warning: {text}"), fields).urgent_if(is_urgent)
+}
+
 /// A duration as JSON has it: in milliseconds, with a fraction.
 pub(crate) fn millis(span: Duration) -> f64 {
     span.as_secs_f64() * 1e3

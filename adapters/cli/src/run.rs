@@ -141,7 +141,8 @@ async fn session(
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
-    let guard = match acquire(args, keys, &clients, job.as_ref(), &mut supervisor).await {
+    let acquiring = acquire(args, keys, &clients, job.as_ref(), &mut supervisor, report);
+    let guard = match acquiring.await {
         Ok(Granted::Lock(guard)) => guard,
         Ok(Granted::DoneElsewhere(again_in)) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
@@ -262,6 +263,7 @@ async fn acquire(
     clients: &Clients,
     job: Option<&quorlock_tokio::Job>,
     supervisor: &mut Supervisor,
+    report: &Report,
 ) -> Result<Granted, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
     let one = |guard: quorlock_tokio::Guard| {
@@ -298,13 +300,13 @@ async fn acquire(
         // dropping the future of the request cancels it
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
-        never = warn_of_own_lock(keys, args.permits), if args.embedded.is_none() => match never {},
+        never = warn_of_own_lock(keys, args.permits, report), if args.embedded.is_none() => match never {},
     }
 }
 
 /// Warns if an outer `quorlock run` holds one of `keys`, according to the environment. It warns only after 100 ms without the
 /// lock, because the variables may be old: a background service keeps them after the outer lock has ended.
-async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>) -> Infallible {
+async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) -> Infallible {
     let keys: Vec<Bytes> = match permits {
         None => keys.iter().cloned().collect(),
         Some(1) => permit_keys(keys.first(), 1).map(Bytes::from).collect(),
@@ -317,11 +319,12 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>) -> Infallible {
         .iter()
         .flat_map(|it| it.as_bytes().split(|byte| *byte == b'\n'));
     if let Some(key) = held.find(|held| keys.iter().any(|key| key == held)) {
-        tracing::warn!(
-            key = %Keys::from(Bytes::copy_from_slice(key)),
-            "this command was started by the `quorlock run` that holds this lock, and now waits for \
-             itself; leave out the inner `quorlock run`, or give it another key"
+        let key = Keys::from(Bytes::copy_from_slice(key));
+        let text = format!(
+            "this command was started by the `quorlock run` that holds {key}, and now waits for itself; leave out the inner \
+             `quorlock run`, or give it another key"
         );
+        report.say(&report::warning(&text, true));
     }
     pending().await
 }

@@ -216,10 +216,11 @@ fn a_missing_permission_to_read_the_slots_is_named() {
     let ran = outcome(quorlock_on(
         "run",
         &[server.url()],
-        &["--cluster", "-n", "job", "true"],
+        &["--cluster", "--json", "-n", "job", "true"],
     ));
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
-    assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
+    let warning = ran.event("warning")["warning"].to_string();
+    assert!(warning.contains("+cluster|slots"), "{warning}");
     for subcommand in ["status", "list"] {
         let ran = outcome(quorlock_on(subcommand, &[server.url()], &["--cluster"]));
         assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);

@@ -243,9 +243,10 @@ fn a_command_that_waits_for_its_own_permit_is_told_so() {
     for (outer, is_told) in [("key#0", true), ("key", false)] {
         let mut inner = run_on(
             &fleet.urls(),
-            &["--permits=1", "--wait=300ms", "key", "true"],
+            &["--permits=1", "--wait=300ms", "--quiet", "key", "true"],
         );
-        inner.env("QUORLOCK_KEY", outer);
+        // neither `--quiet` nor a filter for the log of the command may hide the warning
+        inner.env("QUORLOCK_KEY", outer).env("RUST_LOG", "app=info");
         let stderr = outcome(inner).stderr;
         assert_eq!(stderr.contains("waits for itself"), is_told, "{stderr}");
     }
