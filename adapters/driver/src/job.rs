@@ -398,8 +398,9 @@ impl Job {
     /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again while the mark lasts,
     /// for up to 10 s after `ended`. If `rest` is over when the first look ends, a verified release is enough.
     pub async fn is_marked(&self, release: &Release, ended: Monotonic, rest: Duration) -> bool {
-        // without a verified release, the mark may be from a second run, or the replicas may lack it
-        if release.verdict != Verdict::Verified {
+        // Without a verified release, the mark may be from a second run, or the replicas may lack it. After `close`, the release
+        // is verified, but has left no mark.
+        if release.verdict != Verdict::Verified || release.lost.is_some() {
             return false;
         }
         let runtime = self.runtime();

@@ -385,6 +385,21 @@ fn a_host_waits_for_its_turn_no_longer_than_it_wants() {
     }
 }
 
+/// Another host may have got the lock before the work ended.
+#[test]
+fn a_job_is_not_marked_if_its_client_was_closed_during_the_work() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let job = client.job("job");
+    let Ok(JobTurn::Mine(guard)) = block_on(job.acquire_within(Duration::from_secs(5))) else {
+        panic!("no other host has the job")
+    };
+    let began = client.now();
+    block_on(client.close(Duration::from_secs(5)));
+    let ended = block_on(job.end(guard, began, Ok::<_, u8>(1)));
+    assert_eq!(ended.unwrap(), JobRun::DoneUnmarked(1));
+}
+
 #[test]
 fn one_host_leads_at_a_time_and_its_token_is_the_highest() {
     let fleet = Fleet::start(3);
