@@ -40,7 +40,7 @@ const GRACE: Duration = Duration::from_millis(300);
 /// known to a single sentinel at first.
 const SHORT_GRACE: Duration = Duration::from_millis(50);
 
-/// A sentinel that has failed is asked again after this time.
+/// The shortest time between two attempts to ask a sentinel.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// After this time without news, the client asks a sentinel again on a new connection. A firewall may have forgotten the old one.
@@ -272,7 +272,7 @@ impl Sentinels {
                 lookups: lookups.clone(),
                 address: address.clone(),
                 connection: None,
-                must_pause: false,
+                asks_at: runtime.now(),
             };
             let next = move |mut listener: SentinelListener| async move {
                 Some(((place, listener.next().await), listener))
@@ -443,7 +443,8 @@ struct SentinelListener {
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
-    must_pause: bool,
+    /// When the listener may open its next connection.
+    asks_at: Instant,
 }
 
 struct SentinelConnection {
@@ -472,20 +473,18 @@ impl SentinelListener {
     /// on a new connection, to learn the exact epoch.
     async fn hear_or_ask(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
-        if let Some((mut connection, former)) = self.connection.take() {
-            self.must_pause = match connection.message(&*runtime).await {
-                Ok(named) if named.endpoint != former => return Ok(named),
-                Ok(_) => true,
-                Err(error) => error.kind() != io::ErrorKind::TimedOut,
-            };
+        if let Some((mut connection, former)) = self.connection.take()
+            && let Ok(named) = connection.message(&*runtime).await
+            && named.endpoint != former
+        {
+            return Ok(named);
         }
-        if self.must_pause {
-            // a sentinel may end each connection at once, or repeat its message without end
-            runtime.timer(runtime.now() + PAUSE).await;
+        if runtime.now() < self.asks_at {
+            // a sentinel may end each connection at once, or announce a failover on each
+            runtime.timer(self.asks_at).await;
         }
-        let answer = within(&*runtime, PATIENCE, self.ask()).await.flatten();
-        self.must_pause = answer.is_err();
-        answer
+        self.asks_at = runtime.now() + PAUSE;
+        within(&*runtime, PATIENCE, self.ask()).await.flatten()
     }
 
     async fn ask(&mut self) -> io::Result<NamedPrimary> {

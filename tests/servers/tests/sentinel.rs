@@ -5,10 +5,14 @@
 )]
 
 use core::time::Duration;
+use std::io::Write;
+use std::net::TcpListener;
 use std::thread;
 use std::time::Instant;
 
+use bytes::BytesMut;
 use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
+use quorlock_resp::encode;
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
@@ -448,6 +452,38 @@ fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() 
     // after some seconds, the sentinel makes the old primary close its connections
     let waited = began.elapsed();
     assert!(waited < Duration::from_secs(2), "{waited:?}");
+}
+
+/// On each connection, the faulty sentinel names an old primary, and then announces a failover to the present one.
+#[test]
+fn a_sentinel_that_always_announces_a_failover_is_asked_once_a_second() {
+    let _turn = turn::take();
+    let primary = Server::start(&Options::new());
+    let good = sentinel_of(&primary, 5, &Options::new());
+    let faulty = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (first, second) = (good.address(), faulty.local_addr().unwrap());
+    let _client = client_of(&format!(
+        "redis+sentinel://{first}/orders?sentinel={second}"
+    ));
+    let switch = format!("orders 127.0.0.1 1 127.0.0.1 {}", primary.port());
+    let replies: [&[&[u8]]; 3] = [
+        &[b"config-epoch", b"4"],
+        &[b"127.0.0.1", b"1"],
+        &[b"message", b"+switch-master", switch.as_bytes()],
+    ];
+    let began = Instant::now();
+    for socket in faulty.incoming().take(3) {
+        let mut socket = socket.unwrap();
+        for words in replies {
+            let mut reply = BytesMut::new();
+            encode::command(&mut reply, words);
+            socket.write_all(&reply).unwrap();
+            // the client must read the message on its own
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+    let took = began.elapsed();
+    assert!(took > Duration::from_millis(1_500), "{took:?}");
 }
 
 /// Tells a sentinel of a failover to `new`, as the sentinel that has led it would.
