@@ -26,7 +26,7 @@ refusal = refusal or refuse_token(1)
 local publish = ARGV[11] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   local left = redis.call('PTTL', KEYS[1])
-  if released == 1 and ARGV[5] == '' and not adopts then
+  if released == 1 and ARGV[5] == '' then
     -- A full server accepts SET only after the script has written something else. DEL would not do: while the slot moves, the
     -- server refuses commands for a missing key.
     -- The lease stays as it is, because SET may still fail.

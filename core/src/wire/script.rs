@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "7c5023a09f20ff983eda7127d8be4627bb054fc5",
+    sha: "e16a2b12d0e530b65a5dcb8634e476d262a94990",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

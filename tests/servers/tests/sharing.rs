@@ -256,6 +256,32 @@ fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
     let _adopted = block_on(worker.adopt(&ticket)).unwrap();
 }
 
+/// The server becomes full while the worker waits for a replica that does not exist.
+#[test]
+fn a_full_server_takes_a_ticket_back() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let owner = holder.owner().to_string();
+    let ticket = holder.detach().unwrap();
+    let mut admin = Connection::to(&fleet[0]);
+    let is_detached = || {
+        let stored = Connection::to(&fleet[0]).call(&["GET", "job"]);
+        stored.value().as_bytes() == Some(owner.as_bytes())
+    };
+    let mut replication = Replication::new(1);
+    replication.timeout = Duration::from_millis(900);
+    let builder = deployed(quorlock_tokio::builder()).replicas(replication);
+    let worker = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| block_on(worker.lock("job").ticket(&ticket).try_acquire()).unwrap_err());
+        wait_until("the worker has the key", || !is_detached());
+        admin.order(&["CONFIG", "SET", "maxmemory", "1"]);
+    });
+    block_on(worker.close(Duration::from_secs(5)));
+    assert!(is_detached());
+}
+
 #[test]
 fn a_new_client_inspects_and_unlocks_on_all_nodes() {
     let fleet = Fleet::start(3);
@@ -367,6 +393,21 @@ fn a_host_learns_that_its_job_may_run_again() {
     assert_eq!(block_on(job.run(work)).unwrap(), JobRun::DoneUnmarked(1));
 }
 
+/// Another host may have got the lock before the work ended.
+#[test]
+fn a_job_is_not_marked_if_its_client_was_closed_during_the_work() {
+    let fleet = Fleet::start(1);
+    let client = client(&fleet);
+    let job = client.job("job");
+    let Ok(JobTurn::Mine(guard)) = block_on(job.acquire_within(Duration::from_secs(5))) else {
+        panic!("no other host has the job")
+    };
+    let began = client.now();
+    block_on(client.close(Duration::from_secs(5)));
+    let ended = block_on(job.end(guard, began, Ok::<_, u8>(1)));
+    assert_eq!(ended.unwrap(), JobRun::DoneUnmarked(1));
+}
+
 #[test]
 fn a_host_waits_for_its_turn_no_longer_than_it_wants() {
     let fleet = Fleet::start(3);
@@ -383,21 +424,6 @@ fn a_host_waits_for_its_turn_no_longer_than_it_wants() {
         println!("{took:?}: {refused}");
         assert!(took >= patience && took < patience * 2);
     }
-}
-
-/// Another host may have got the lock before the work ended.
-#[test]
-fn a_job_is_not_marked_if_its_client_was_closed_during_the_work() {
-    let fleet = Fleet::start(1);
-    let client = client(&fleet);
-    let job = client.job("job");
-    let Ok(JobTurn::Mine(guard)) = block_on(job.acquire_within(Duration::from_secs(5))) else {
-        panic!("no other host has the job")
-    };
-    let began = client.now();
-    block_on(client.close(Duration::from_secs(5)));
-    let ended = block_on(job.end(guard, began, Ok::<_, u8>(1)));
-    assert_eq!(ended.unwrap(), JobRun::DoneUnmarked(1));
 }
 
 #[test]
