@@ -36,8 +36,9 @@ enum quorlock_what {
                               * its key was deleted */
     QUORLOCK_RELEASED,       /* `lock` was released, and `at` says how. UINT64_MAX: all is well, and no majority of nodes has
                               * the key any more. 0: the lock was lost before the release, so another client may have held it
-                              * during your work. Any other value: too few nodes have answered, and the key may stay until
-                              * `at`. The client may miss a loss if a node is silent or a connection breaks */
+                              * during your work; or the nodes have delayed the release until the lease had ended. Any other
+                              * value: too few nodes have answered, and the key may stay until `at`. The client may miss a loss
+                              * if a node is silent or a connection breaks */
     QUORLOCK_CLOSED,         /* after quorlock_close: all locks are released, or the time for that is over */
     QUORLOCK_OTHER           /* ignore this */
 };

@@ -160,7 +160,7 @@ impl BlockingRequest {
     /// Waits until the lock is granted, however long that takes.
     ///
     /// # Errors
-    /// See [`AcquireError`].
+    /// See [`AcquireError`]. After [`Expired`](AcquireError::Expired), a new request may succeed.
     pub fn acquire(self) -> Result<BlockingGuard, AcquireError> {
         block_on(self.0.acquire()).map(BlockingGuard)
     }

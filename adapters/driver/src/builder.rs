@@ -176,6 +176,9 @@ impl Builder {
     /// The function runs in the client's task, so it must not block for long. Meanwhile, no lease is renewed, and
     /// [`Guard::lost`](crate::Guard::lost) may be late.
     ///
+    /// While the function fails, the client can't replace a broken connection, and may lose its locks. So if the function asks
+    /// another service, let it return the last credentials for as long as they are valid.
+    ///
     /// ```
     /// use quorlock_driver::{Credentials, Login};
     ///

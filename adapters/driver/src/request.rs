@@ -99,7 +99,7 @@ impl Request {
     /// Tries until the lock is granted, or until the nodes refuse the request permanently.
     ///
     /// # Errors
-    /// See [`AcquireError`].
+    /// See [`AcquireError`]. After [`Expired`](AcquireError::Expired), a new request may succeed.
     pub async fn acquire(self) -> Result<Guard, AcquireError> {
         self.wait(|_| Wait::Forever).await
     }
