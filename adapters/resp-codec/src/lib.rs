@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 
+use core::mem;
 use std::io;
 
 use bytes::BytesMut;
@@ -129,6 +130,9 @@ impl codec::Encoder<BytesMut> for ServerCodec {
 /// After a frame of this many bytes, a connection gets a new read buffer.
 const HUGE: usize = 1 << 20;
 
+/// The size of that new buffer, as at the start of a `Framed`. `Framed` reads only as much as fits.
+const READ_BUFFER: usize = 8 << 10;
+
 /// Lets `decode` take a frame from `input`. An error becomes the source of an `io::Error`, which `Framed` needs.
 fn split_off<T>(
     input: &mut BytesMut,
@@ -139,7 +143,8 @@ fn split_off<T>(
     // A buffer never shrinks, so replace it after a huge frame. Do so only if the rest is no longer than that frame, so that
     // copying takes linear time.
     if before - input.len() >= HUGE.max(input.len()) {
-        *input = BytesMut::from(&**input);
+        let rest = mem::replace(input, BytesMut::with_capacity(READ_BUFFER));
+        input.extend_from_slice(&rest);
     }
     frame.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

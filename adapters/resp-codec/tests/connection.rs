@@ -123,6 +123,8 @@ fn a_connection_does_not_keep_the_memory_of_a_huge_frame() {
             assert!(codec.decode(&mut input).unwrap().is_some());
         }
         assert!(input.is_empty() && !input.try_reclaim(4 << 20));
+        // `Framed` reads no more than fits, so with less room each small frame would need its own read
+        assert!(input.try_reclaim(8 << 10));
     }
     check(ClientCodec::default());
     check(ServerCodec::default());
