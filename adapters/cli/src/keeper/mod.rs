@@ -97,8 +97,8 @@ impl Keeper {
         if let Some(job) = job {
             command.arg(job.to_string());
         }
-        // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper stays in
-        // its group.
+        // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper is in its
+        // group or in another session. So the keeper stays until it has started the command.
         if job.is_none() || job != tree::own_session() {
             command.process_group(0);
         }

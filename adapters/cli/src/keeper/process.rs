@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, setsid, wait,
 };
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
@@ -78,6 +78,11 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     };
     // A signal to all processes may end `quorlock`, but not the command. So the keeper must survive it too.
     block_uncaught()?;
+    if terminal_job.is_some() && own_group() == terminal_job {
+        // The keeper is still in a job that leads its session, where one SIGKILL would end both it and `quorlock`. Its children
+        // have joined that job by now.
+        setsid()?;
+    }
     // Forget the signals that the keeper has got so far: the starter may have missed them, so the keeper must pass them on when
     // `quorlock` reports them. Do this before the command runs, or the command could get a signal twice.
     signals.take().for_each(drop);
@@ -466,8 +471,7 @@ impl Supervision {
         if signal == Signal::TERM && !was_sent_to_all {
             self.terminated = self.tree.steps();
         }
-        // a keeper in the job also gets the signals of the terminal
-        if !was_sent_to_all || own_group() == self.tree.terminal_job {
+        if !was_sent_to_all {
             self.tree.signal_outside_job(signal);
         }
         if let Some(witness) = &mut self.witness {

@@ -452,6 +452,19 @@ fn a_job_that_no_shell_could_continue_is_not_suspended() {
     shell.marks().wait_for("done");
 }
 
+/// As with `ssh -t`. If the signal killed the keeper too, the step would go on without the lock.
+#[test]
+fn the_keeper_survives_the_end_of_a_job_that_leads_its_session() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = "setsid sh -c 'echo $$ > part; mv part step; exec sleep 100'; true";
+    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+    shell.press("set +m; exec sh start\n");
+    let step = shell.marks().pid("step");
+    kill_process_group(shell.marks().pid("quorlock"), Signal::KILL).unwrap();
+    wait_for_death(step);
+}
+
 /// Without a terminal, or without a shell, `quorlock` does not stop with the command. It goes on to renew the lock.
 #[test]
 fn an_outage_is_not_blamed_on_a_stopped_command() {
