@@ -236,6 +236,8 @@ impl Supervision {
             at: Moment::now(),
         });
         let error = self.tree.start_error();
+        // Ctrl-Z may have stopped only `quorlock`, which must now release the lock or mark the job
+        self.stop_or_continue_quorlock(Signal::CONT);
         self.tell(&error.map_or(ended, FromKeeper::NotStarted));
         Ok(())
     }

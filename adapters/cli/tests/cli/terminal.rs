@@ -505,6 +505,20 @@ fn a_suspended_waiter_ends_with_its_shell() {
     wait_for_death(quorlock);
 }
 
+/// The command has left the job, so Ctrl-Z stops only `quorlock`. Without the mark, the next host would run the job again.
+#[test]
+fn a_suspended_quorlock_marks_a_job_that_has_ended() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = "exec setsid sh -c 'touch ready; while [ -e ready ]; do sleep 0.01; done'";
+    let quorlock = shell.run(&fleet[0], &["--every", "1h"], script);
+    shell.press("\x1a");
+    wait_until("the stop", || (state(quorlock) == 'T').then_some(()));
+    fs::remove_file(shell.marks().path("ready")).unwrap();
+    wait_for_death(quorlock);
+    assert!(pttl(&fleet[0], "key") > 60_000);
+}
+
 /// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
 #[test]
 fn the_helpers_have_the_names_that_the_docs_give() {
