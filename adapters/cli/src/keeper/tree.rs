@@ -120,11 +120,19 @@ impl ProcessTree {
         }
     }
 
-    /// Lets stopped steps act on a signal that may end them, as `timeout` does. Otherwise they would keep the lock. In a terminal,
-    /// the shell does this.
+    /// Lets stopped steps act on a signal that may end them, as `timeout` does. Otherwise they would keep the lock.
     pub(super) fn continue_after(&self, signal: Signal) {
-        if is_for_all_steps(signal) && self.terminal_job.is_none() {
-            self.signal_group(Signal::CONT, None);
+        if !is_for_all_steps(signal) {
+            return;
+        }
+        if self.terminal_job.is_none() {
+            return self.signal_group(Signal::CONT, None);
+        }
+        // a program in a terminal may draw its screen again after each `SIGCONT`, so only the stopped steps get one
+        for pid in self.steps() {
+            if is_stopped(pid) == Some(true) {
+                let _ = kill_process(pid, Signal::CONT);
+            }
         }
     }
 
