@@ -165,10 +165,6 @@ impl Clients {
         })
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &NodeGroup> {
-        self.all.iter().map(|(group, _)| group)
-    }
-
     /// A request for all keys as one lock.
     pub(crate) fn request(&self) -> MultiRequest {
         let requests = self

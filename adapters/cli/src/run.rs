@@ -129,13 +129,13 @@ async fn session(
             error,
         )
     })?;
-    // this comes first, because it refuses a seed that would get the password without TLS
-    let clients = Clients::start(args, secrets, groups, report)?;
     tokio::select! {
         biased;
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => return Err(failed),
-        checked = check_seeds(args, secrets, &clients) => checked?,
+        checked = check_seeds(args, secrets, &groups) => checked?,
     }
+    // this comes after the check, because a server may have room for only one more connection
+    let clients = Clients::start(args, secrets, groups, report)?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
@@ -217,7 +217,11 @@ async fn session(
 
 /// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so this may take only a
 /// sixteenth of `--wait` (but at least 250 ms), of a ticket's lease, and of the time that a job's mark lasts.
-async fn check_seeds(args: &RunArgs, secrets: &Secrets, clients: &Clients) -> Result<(), Failed> {
+async fn check_seeds(
+    args: &RunArgs,
+    secrets: &Secrets,
+    groups: &[NodeGroup],
+) -> Result<(), Failed> {
     let limit = match args.wait() {
         Duration::ZERO => SEEDS,
         // with a shorter limit, even near seeds may not answer in time
@@ -228,7 +232,7 @@ async fn check_seeds(args: &RunArgs, secrets: &Secrets, clients: &Clients) -> Re
         .into_iter()
         .flatten()
         .fold(limit, |limit, span| limit.min(span / 16));
-    for group in clients.groups() {
+    for group in groups {
         // drops the warnings, because the client reports the nodes that it needs and can't use
         seeds::check(&args.nodes, secrets, group, limit, SILENT_SEED).await?;
     }

@@ -38,6 +38,11 @@ pub(crate) async fn check(
         .into_iter()
         .map(|it| secrets.add_to(it))
         .collect();
+    let with_tls = seeds.iter().filter(|it| it.config().tls).count();
+    if 0 < with_tls && with_tls < seeds.len() {
+        // The client will refuse these URLs. One of them is mistyped, so do not send the password without TLS.
+        return Ok(Vec::new());
+    }
     let first = SeedAnswers::ask(&seeds, limit, grace).await;
     let Some(suspects) = first.disjoint_pair() else {
         return Ok(first.warnings);
