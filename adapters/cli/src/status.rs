@@ -86,8 +86,10 @@ pub(crate) fn status(
         if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
-        // a node that redirects the probe may still have the key
-        refusals.retain(|(_, error)| lock.is_none() || error.code() != "MOVED");
+        if lock.is_some() || nodes.len() == 1 {
+            // a node that redirects the probe may still have the keys that the user locks
+            refusals.retain(|(_, error)| error.code() != "MOVED");
+        }
         for (name, error) in refusals {
             note_problem(&mut nodes, &name, Problem::Server(error));
         }

@@ -188,8 +188,10 @@ fn status_fails_if_the_primaries_of_a_cluster_are_given_as_a_quorum() {
     // this node has the key, so the lock works
     let home = &urls[home_of(slot_of(&cluster[0], "job"))];
     assert_ne!(home, &urls[home_of(slot_of(&cluster[0], "quorlock:probe"))]);
-    let ran = outcome(quorlock_on("status", slice::from_ref(home), &["job"]));
-    assert_eq!(ran.code(), 0, "{}", ran.stdout);
+    for arguments in [&["job"][..], &[]] {
+        let ran = outcome(quorlock_on("status", slice::from_ref(home), arguments));
+        assert_eq!(ran.code(), 0, "{}", ran.stdout);
+    }
 }
 
 /// With a long `--wait`, the check would take a second.
