@@ -473,14 +473,18 @@ impl SentinelListener {
     /// on a new connection, to learn the exact epoch.
     async fn hear_or_ask(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
-        if let Some((mut connection, former)) = self.connection.take()
-            && let Ok(named) = connection.message(&*runtime).await
-            && named.endpoint != former
-        {
-            return Ok(named);
+        if let Some((mut connection, former)) = self.connection.take() {
+            match connection.message(&*runtime).await {
+                Ok(named) if named.endpoint != former => return Ok(named),
+                // the sentinel may be restarting
+                Err(error) if error.kind() != io::ErrorKind::TimedOut => {
+                    self.asks_at = runtime.now() + PAUSE;
+                }
+                Ok(_) | Err(_) => {}
+            }
         }
         if runtime.now() < self.asks_at {
-            // a sentinel may end each connection at once, or announce a failover on each
+            // a sentinel may refuse each connection, or announce a failover on each
             runtime.timer(self.asks_at).await;
         }
         self.asks_at = runtime.now() + PAUSE;
