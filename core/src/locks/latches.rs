@@ -76,7 +76,11 @@ impl Latches {
         // If this lock is nearly out of time, skip the waiters that are too. Otherwise, under overload, the latches would always
         // go to a waiter that is about to give up, and no round would win.
         let gives_up = found.acquisition.is_some_and(|it| it.is_out_of_time(cx));
-        while let Some((since, next, key)) = keys.iter().filter_map(|key| self.next(key)).min() {
+        // if this lock was cancelled just after it had got the latches, the newest waiter goes next, as in a key queue
+        let was_too_late = |it: &Acquisition| it.has_just_reached_front(cx);
+        let newest = !gives_up && found.acquisition.is_some_and(was_too_late);
+        let first = |latches: &Self| keys.iter().filter_map(|it| latches.next(it, newest)).min();
+        while let Some((since, next, key)) = first(self) {
             let waiter = locks.get(next).acquisition;
             if gives_up && waiter.is_some_and(|it| it.is_out_of_time(cx)) {
                 self.waiters.remove(&(key.clone(), since, next));
@@ -87,10 +91,11 @@ impl Latches {
         }
     }
 
-    /// The oldest waiter of a key whose latch is free.
-    fn next<'a>(&self, key: &'a Bytes) -> Option<(Instant, Id, &'a Bytes)> {
-        let first = (key.clone(), Instant::ORIGIN, Id::MIN);
-        let (of, since, id) = self.waiters.range(first..).next()?;
-        (of == key && !self.taken.contains_key(key)).then_some((*since, *id, key))
+    /// The oldest or `newest` waiter of a key whose latch is free.
+    fn next<'a>(&self, key: &'a Bytes, newest: bool) -> Option<(Instant, Id, &'a Bytes)> {
+        let [start, end] = [Instant::ORIGIN, Instant::NEVER].map(|at| (key.clone(), at, Id::MIN));
+        let mut all = self.waiters.range(start..end);
+        let (_, since, id) = if newest { all.next_back() } else { all.next() }?;
+        (!self.taken.contains_key(key)).then_some((*since, *id, key))
     }
 }

@@ -573,23 +573,28 @@ fn a_key_is_still_granted_if_requests_come_faster_than_they_are_served() {
 /// The same load, but the callers drop their futures after a timeout of their own. So the client knows no deadlines.
 #[test]
 fn a_key_is_still_granted_if_callers_cancel_under_overload() {
-    let world = Hosts::new(3, 0).distant(&[10; 3]);
-    let client = world.builder().build().unwrap();
-    let granted = world.clone().run(async move {
-        let mut tasks = Vec::new();
-        for _ in 0..3_000 {
-            let (lock, clock) = (client.lock("hot").acquire(), world.clone());
-            let patience = Duration::from_millis(300);
-            tasks.push(world.spawn(async move { within(&clock, patience, lock).await.is_some() }));
-            world.sleep(Duration::from_millis(1)).await;
-        }
-        let mut granted = 0;
-        for task in tasks {
-            granted += usize::from(task.await);
-        }
-        granted
-    });
-    assert!(granted > 150, "{granted} grants");
+    for count in [1, 2] {
+        let world = Hosts::new(3, 0).distant(&[10; 3]);
+        let client = world.builder().build().unwrap();
+        let granted = world.clone().run(async move {
+            let mut tasks = Vec::new();
+            for caller in 0..3_000 {
+                let keys = ["hot".to_owned(), format!("own-{caller}")];
+                let (lock, clock) = (client.lock_all(&keys[..count]).acquire(), world.clone());
+                let patience = Duration::from_millis(300);
+                tasks.push(
+                    world.spawn(async move { within(&clock, patience, lock).await.is_some() }),
+                );
+                world.sleep(Duration::from_millis(1)).await;
+            }
+            let mut granted = 0;
+            for task in tasks {
+                granted += usize::from(task.await);
+            }
+            granted
+        });
+        assert!(granted > 150, "{count} keys: {granted} grants");
+    }
 }
 
 /// The first waiters of all clients are about to give up at the same time, and the nodes grant the lock only to the oldest one.
