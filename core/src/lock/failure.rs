@@ -19,13 +19,7 @@ const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 impl Acquisition {
     /// Reports that the acquisition has failed in this round, with the problem of each node.
     pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
-        let (reason, problems) = if let AcquireFailure::Contended { .. } = reason
-            && let Some(problems) = self.outage(cx, round)
-        {
-            (AcquireFailure::Unreachable, problems)
-        } else {
-            (reason, self.problems(cx, round))
-        };
+        let (reason, problems) = self.explain(cx, round, reason);
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -33,6 +27,22 @@ impl Acquisition {
             problems,
         }));
         Next::Failed
+    }
+
+    /// The reason and the problems to report for a round that was lost for this `reason`.
+    fn explain(
+        &self,
+        cx: &Context,
+        round: &Round,
+        reason: AcquireFailure,
+    ) -> (AcquireFailure, Vec<(NodeId, Problem)>) {
+        if let AcquireFailure::Contended { .. } = reason
+            && let Some(problems) = self.outage(cx, round)
+        {
+            (AcquireFailure::Unreachable, problems)
+        } else {
+            (reason, self.problems(cx, round))
+        }
     }
 
     /// Returns the problems of the nodes if a round that looks `Contended` should be reported as `Unreachable`. Either each
@@ -138,7 +148,8 @@ impl Acquisition {
             let reason = self.failure(cx, &round);
             // a pending round still waits for nodes that have stalled, so it does not show the outage
             if reason != AcquireFailure::Deadline || has_quorum {
-                return (Some(reason), self.problems(cx, &round));
+                let (reason, problems) = self.explain(cx, &round, reason);
+                return (Some(reason), problems);
             }
         }
         let busy = if !has_quorum {

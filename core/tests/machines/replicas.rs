@@ -704,3 +704,25 @@ fn the_end_of_a_job_does_not_wait_for_disks_beyond_its_mark() {
         |it: &Event| matches!(it, Event::Released(it) if it.verdict != Verdict::Verified);
     assert!(events.iter().any(is_unverified), "{events:?}");
 }
+
+/// After its first grant, the client finds the key of a rival, whose grant does not count either. A caller that is told
+/// `Contended` may leave the work to a holder that does not exist.
+#[test]
+fn a_queued_waiter_also_reports_the_missing_replicas() {
+    let mut world = World::new(1);
+    for _ in 0..2 {
+        world.acquire(Wait::Until(at(100)));
+    }
+    let first = world.command(Operation::Acquire);
+    world.answer_all(&first, &Said::TooFewReplicas { got: 0, wanted: 1 });
+    for time in 0..=100 {
+        world.run_to(time);
+        while let Some(command) = world.poll_command() {
+            let is_acquire = command.operation() == Operation::Acquire;
+            world.answer_all(&command, &if is_acquire { held(900) } else { Said::Done });
+        }
+    }
+    for _ in 0..2 {
+        assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
+    }
+}
