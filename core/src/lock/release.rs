@@ -339,7 +339,11 @@ impl PendingRelease {
         }
         if let Some(next) = &mut self.next_owner {
             match error.kind() {
-                ErrorKind::NoScript => {}
+                ErrorKind::NoScript if self.sent_eval.insert(node) => {}
+                ErrorKind::NoScript => {
+                    self.sent_eval.remove(node);
+                    return self.pause(node, now);
+                }
                 // a full server can still delete a key
                 ErrorKind::Transient if error.code() != "OOM" => return self.pause(node, now),
                 ErrorKind::Permanent | ErrorKind::Transient => next.on_refused(nodes, node),

@@ -553,6 +553,20 @@ fn a_node_that_can_not_mark_a_job_takes_no_mark_from_others() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[1]));
 }
 
+/// A faulty proxy answers `NOSCRIPT` to `EVAL` too.
+#[test]
+fn a_mark_pauses_after_the_second_noscript() {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    world.answer(0, &mark, failed("NOSCRIPT No matching script"));
+    let again = world.command(Operation::HandOver);
+    world.answer(0, &again, failed("NOSCRIPT No matching script"));
+    assert!(again.use_eval && world.next_command().is_none());
+    world.run_to(150);
+    world.command(Operation::HandOver);
+}
+
 #[test]
 fn a_node_that_has_refused_a_mark_is_not_confirmed_while_the_mark_lasts() {
     let refusals = [
