@@ -354,6 +354,7 @@ impl Locks {
     pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
         let now = self.advance(now);
         if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
+            self.renew_all();
             self.on_node_change(node, None);
         }
     }

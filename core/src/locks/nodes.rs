@@ -58,13 +58,7 @@ impl Locks {
             // may have been a replica while we were disconnected. Do not do this in a cluster: a new primary there is a different
             // node, and a restarted node may have stale copies of keys that have moved.
             if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
-                // a renewal repairs the node, or tells the holder that its lock is lost
-                let mut at = now;
-                for id in self.table.entries.ids() {
-                    if self.holding(id, |lease, _| lease.renew_by(at)).is_some() {
-                        at += RENEWAL_SPACING;
-                    }
-                }
+                self.renew_all();
             }
             others = changed.difference(node.into());
             self.queues
@@ -84,6 +78,16 @@ impl Locks {
         // these come last, so that a round that loses their votes can already count on the new node
         for other in others {
             self.on_node_change(other, None);
+        }
+    }
+
+    /// A node may have lost our keys. A renewal repairs it, or tells the holder that its lock is lost.
+    pub(super) fn renew_all(&mut self) {
+        let mut at = self.cx.now;
+        for id in self.table.entries.ids() {
+            if self.holding(id, |lease, _| lease.renew_by(at)).is_some() {
+                at += RENEWAL_SPACING;
+            }
         }
     }
 

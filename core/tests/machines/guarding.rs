@@ -4,12 +4,29 @@ use core::time::Duration;
 
 use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo};
 use quorlock_core::event::AcquireFailure;
-use quorlock_core::{Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
+use quorlock_core::{AcquireRequest, Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
 
 use crate::support::{
     Said, World, acquired, at, clock, encoded, failed, failure, guarded, millis, node, nodes,
     quarantine, run_to, up,
 };
+
+/// The key has expired, and a new client can take the lock. The renewal tells the holder.
+#[test]
+fn a_lease_is_renewed_at_once_after_a_jump_of_the_clock() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    world.ready_with(0, up(1_000));
+    world.set.handle_clock(world.now, node(0), clock(&world, 0));
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    world.set.acquire(world.now, request).unwrap();
+    let acquire = world.command(Operation::Acquire);
+    world.answer_all(&acquire, &Said::Done);
+    run_to(&mut world, 100);
+    let jumped = clock(&world, 60_000_000);
+    world.set.handle_clock(world.now, node(0), jumped);
+    world.set.handle_timeout(world.now);
+    world.command(Operation::Extend);
+}
 
 #[test]
 fn a_clock_that_was_set_back_is_not_called_a_restart() {
