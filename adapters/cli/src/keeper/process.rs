@@ -216,9 +216,9 @@ impl Supervision {
             if self.quorlock.is_some() {
                 self.follow_orders();
             }
-            let missed = self.witness.as_mut().map(Witness::answers);
-            for signal in missed.unwrap_or_default() {
-                self.tree.pass_on(signal, self.witness_pid());
+            let answers = self.witness.as_mut().map(Witness::answers);
+            for (signal, was_received) in answers.unwrap_or_default() {
+                self.pass_on_unless(was_received, signal);
             }
         }
         if self.ending.is_some() && !ADOPTS {
@@ -478,8 +478,15 @@ impl Supervision {
         }
         if let Some(witness) = &mut self.witness {
             witness.ask(signal);
-        } else if !was_sent_to_all {
-            self.tree.pass_on(signal, None);
+        } else {
+            self.pass_on_unless(was_sent_to_all, signal);
+        }
+    }
+
+    /// Continues the stopped steps only after they have the signal. Otherwise they would first go on with their work.
+    fn pass_on_unless(&self, was_received: bool, signal: Signal) {
+        if !was_received {
+            self.tree.pass_on(signal, self.witness_pid());
         }
         self.tree.continue_after(signal);
     }

@@ -98,14 +98,14 @@ impl Witness {
         let _ = kill_process(self.pid, Signal::CONT);
     }
 
-    /// The signals that the job has not received.
-    pub(super) fn answers(&mut self) -> Vec<Signal> {
+    /// The signals for which an answer has come, and whether the job has received each of them.
+    pub(super) fn answers(&mut self) -> Vec<(Signal, bool)> {
         let mut answers = [0; 64];
         let length = (&self.questions).read(&mut answers).unwrap_or(0);
         let answered = self.unanswered.drain(..length.min(self.unanswered.len()));
         let answered = answered.zip(answers);
         answered
-            .filter_map(|(signal, got)| signal.filter(|_| got == 0))
+            .filter_map(|(signal, got)| Some((signal?, got != 0)))
             .collect()
     }
 

@@ -493,13 +493,17 @@ fn an_outage_is_not_blamed_on_a_stopped_command() {
 fn a_stopped_command_gets_sigterm_if_its_job_leads_the_session() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let script = "trap exit TERM; echo $$ > part; mv part pid; kill -STOP $$";
+    let script = "trap exit TERM; echo $$ > part; mv part pid; kill -STOP $$; echo > late";
     shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
     shell.press("set +m; exec sh start\n");
     let (command, quorlock) = (shell.marks().pid("pid"), shell.marks().pid("quorlock"));
     wait_until("the stop", || (state(command) == 'T').then_some(()));
     kill_process(quorlock, Signal::TERM).unwrap();
     wait_for_death(quorlock);
+    assert!(
+        !shell.marks().path("late").exists(),
+        "it was continued before the signal came"
+    );
 }
 
 /// The kernel hangs up a stopped job that no shell can continue.
