@@ -71,6 +71,8 @@ pub(crate) struct Keeper {
     /// Processes that a script has started before it became `quorlock` by `exec`. They do not belong to the command. Each
     /// has its start time, because a step of the command may get the id later.
     inherited: Vec<(Pid, u64)>,
+    /// The process group of the job, in a terminal.
+    job: Option<Pid>,
     orders: OwnedWriteHalf,
     news: Lines<BufReader<OwnedReadHalf>>,
 }
@@ -108,6 +110,7 @@ impl Keeper {
         Ok(Self {
             pid: Some(Pid::from_child(&process)),
             inherited,
+            job,
             orders,
             news: BufReader::new(news).lines(),
         })
@@ -219,6 +222,12 @@ impl Drop for Keeper {
         if let Some(pid) = self.pid {
             let _ = kill_process(pid, Signal::KILL);
             let _ = waitpid(Some(pid), WaitOptions::empty());
+        }
+        if self.job.is_some() {
+            // The keeper may have continued only `quorlock`. When `quorlock` ends, the kernel hangs up a job with a stopped
+            // process, such as the `tee` of `> >(tee log)`.
+            let children = tree::descendants().into_iter();
+            tree::continue_stopped(children.filter(|it| tree::group_of(*it) == self.job));
         }
     }
 }

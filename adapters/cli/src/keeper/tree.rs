@@ -128,12 +128,7 @@ impl ProcessTree {
         if self.terminal_job.is_none() {
             return self.signal_group(Signal::CONT, None);
         }
-        // a program in a terminal may draw its screen again after each `SIGCONT`, so only the stopped steps get one
-        for pid in self.steps() {
-            if is_stopped(pid) == Some(true) {
-                let _ = kill_process(pid, Signal::CONT);
-            }
-        }
+        continue_stopped(self.steps());
     }
 
     /// Passes a signal on to the processes that have left the terminal's job. The terminal does not reach them.
@@ -245,6 +240,13 @@ fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
     // A script without `#!`. Unlike glibc, musl does not pass it to /bin/sh. The shell finds it in `PATH`, and runs it.
     let mut shell = Command::new("/bin/sh");
     Err(shell.args(["-c", r#"exec "$0" "$@""#]).args(words).exec())
+}
+
+/// Continues those of the processes that are stopped. A program in a terminal may draw its screen again after each `SIGCONT`.
+pub(super) fn continue_stopped(all: impl IntoIterator<Item = Pid>) {
+    for pid in all.into_iter().filter(|it| is_stopped(*it) == Some(true)) {
+        let _ = kill_process(pid, Signal::CONT);
+    }
 }
 
 /// Whether a terminal sends this signal to all steps of a script.

@@ -528,13 +528,21 @@ fn a_suspended_waiter_ends_with_its_shell() {
 fn a_suspended_quorlock_marks_a_job_that_has_ended() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let script = "exec setsid sh -c 'touch ready; while [ -e ready ]; do sleep 0.01; done'";
-    let quorlock = shell.run(&fleet[0], &["--every", "1h"], script);
+    let script =
+        "exec setsid sh -c 'touch ready; while [ -e ready ]; do sleep 0.01; done; echo done'";
+    shell.prepare(&fleet[0], &["--every", "1h"], &["sh", "-c", script]);
+    // `cat` is a child of `quorlock`, as with `> >(tee log)` in bash; if it stayed stopped, the kernel would hang it up
+    shell.press("mkfifo out; sh -c 'cat out > log & exec sh start > out'\n");
+    shell.marks().wait_for("ready");
+    let quorlock = shell.marks().pid("quorlock");
     shell.press("\x1a");
     wait_until("the stop", || (state(quorlock) == 'T').then_some(()));
     fs::remove_file(shell.marks().path("ready")).unwrap();
     wait_for_death(quorlock);
     assert!(pttl(&fleet[0], "key") > 60_000);
+    wait_until("the output", || {
+        (shell.marks().wait_for("log") == "done\n").then_some(())
+    });
 }
 
 /// The helpers are started as `/proc/self/exe`, so `top` and `pgrep` would call them `exe`.
