@@ -935,19 +935,23 @@ impl Acquisition {
         let refusers = self.history().refusers(&round, |_| true);
         let declined = refusers.intersection(round.failed).difference(node.into());
         let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
-        if !fresh.is_empty() && before.asked.union(before.asked_twice).is_empty() {
-            // no node has the token yet, and by now the clocks are known
-            let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
-            let seen = self.history().counters.highest();
-            round.token = cx.config.fencing.propose(seen, server_us);
-            cx.joined_at = cx.now;
-        }
+        self.refresh_token(cx, &before, &mut round);
         self.state = State::Acquiring(round);
         if fresh.is_empty() && (round != before || round.decision() == Decision::Lost) {
             return self.decide(cx);
         }
         self.ask(cx, fresh, false);
         Next::Stay
+    }
+
+    /// Draws the token again if a round asks its first nodes only now. No node has the token yet, and by now the clocks are known.
+    fn refresh_token(&self, cx: &mut Context, before: &Round, round: &mut Round) {
+        if before.asked.union(before.asked_twice).is_empty() && !round.asked.is_empty() {
+            let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
+            let seen = self.history().counters.highest();
+            round.token = cx.config.fencing.propose(seen, server_us);
+            cx.joined_at = cx.now;
+        }
     }
 }
 
@@ -974,7 +978,10 @@ impl Acquisition {
         let group = cx.group(&self.request.keys, cx.nodes.eligible);
         match &mut self.state {
             State::Acquiring(round) if !round.redirects.any() && round.group != group => {
+                let (before, mut round) = (*round, *round);
                 let to = round.retarget(group, cx.nodes.eligible, cx.nodes.awaited);
+                self.refresh_token(cx, &before, &mut round);
+                self.state = State::Acquiring(round);
                 self.ask(cx, to, false);
                 return self.decide(cx);
             }

@@ -1956,3 +1956,27 @@ fn a_request_in_line_does_not_wait_for_a_silent_seed_with_other_slots() {
     world.connect("b");
     assert!(world.sent("b").contains("foo"));
 }
+
+/// A node that has lost its counters accepts any token. So a token that was drawn without a clock must not reach it.
+#[test]
+fn a_round_that_follows_its_slot_takes_its_token_from_the_clock() {
+    const NOW_US: u64 = 1_700_000_000_000_000;
+    let mut config = World::config(&["a"]);
+    config.fencing = Fencing::On;
+    let mut world = World::with(config, "");
+    world.acquire("foo", Wait::Forever);
+    let conn = world.conn("a");
+    world.client.handle_connected(world.now, conn);
+    for reply in [HELLO, &info(&format!("{RUN}\r\nserver_time_usec:{NOW_US}"))] {
+        world.sent("a");
+        world.receive("a", reply);
+    }
+    // `c` never connects
+    for (time, primary) in [(0, "c"), (500, "a")] {
+        world.to(time);
+        assert_eq!(world.sent("a"), SLOTS);
+        world.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_383, primary)]);
+    }
+    let acquire = commands(world.sent("a").as_bytes()).remove(0);
+    assert!(acquire[9].parse::<u64>().unwrap() >= NOW_US, "{acquire:?}");
+}
