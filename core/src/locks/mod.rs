@@ -38,6 +38,7 @@ use crate::lock::lease::Lease;
 use crate::lock::release::PendingRelease;
 use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::quarantine::RestartCheck;
 use crate::nodes::server_info::ClockSample;
 use crate::owner::Owner;
 use crate::request::{
@@ -355,7 +356,9 @@ impl Locks {
         let now = self.advance(now);
         if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
             self.renew_all();
-            self.on_node_change(node, None);
+            if self.cx.config.restart_check != RestartCheck::Off {
+                self.on_node_change(node, None);
+            }
         }
     }
 
@@ -369,8 +372,10 @@ impl Locks {
         let lock = id.sender;
         match answer {
             Answer::Acquire(answer) => {
-                if let Ok(AcquireReply::NotArmed) = answer {
-                    self.cx.nodes.on_not_armed(node, &mut self.cx.commands);
+                if answer == Ok(AcquireReply::NotArmed)
+                    && self.cx.nodes.on_not_armed(node, &mut self.cx.commands)
+                {
+                    self.renew_all();
                 }
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }

@@ -53,11 +53,8 @@ impl Locks {
         let (mut warning, mut others) = (None, NodeSet::EMPTY);
         if is_new {
             let cx = &mut self.cx;
-            let (changed, is_replaced) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
-            // Renew early if the node may have lost our keys: its server was restarted or replaced, or it is the only node and
-            // may have been a replica while we were disconnected. Do not do this in a cluster: a new primary there is a different
-            // node, and a restarted node may have stale copies of keys that have moved.
-            if (is_replaced || cx.nodes.members.len() == 1) && !is_cluster {
+            let (changed, may_lack_keys) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
+            if may_lack_keys {
                 self.renew_all();
             }
             others = changed.difference(node.into());

@@ -24,8 +24,8 @@ const ARM_AGAIN: Duration = Duration::from_millis(500);
 
 impl Nodes {
     /// Decides whether the node of a new connection may vote. The clock of this node may show that clocks are wrong, or right
-    /// after all; returns the nodes whose state has changed for that reason. Also returns whether the server has restarted or was
-    /// replaced.
+    /// after all; returns the nodes whose state has changed for that reason. Also returns whether the node may have lost our
+    /// keys.
     pub(crate) fn admit(
         &mut self,
         now: Instant,
@@ -52,15 +52,18 @@ impl Nodes {
             self.force_quarantine(node, longest_term(now, config, cause));
         }
         self.timers.set(node.index(), Instant::NEVER);
-        if let Some(sample) = info.clock {
-            self.on_clock(now, config, node, sample);
-        }
+        let has_jumped = info
+            .clock
+            .is_some_and(|it| self.on_clock(now, config, node, it));
         match missing_permission(config, &info) {
             Some(problem) => self.exclude(node, problem, Instant::NEVER),
             None => self.check_restart(now, config, node, &info, commands),
         }
         let changed = self.compare_clocks(now, config, commands);
-        (changed, replaced.is_some())
+        // The only node may have been a replica while we were disconnected. A cluster does not count: a new primary there is a
+        // different node, and a restarted node may have stale copies of keys that have moved.
+        let is_new = (replaced.is_some() || self.members.len() == 1) && config.cluster.is_none();
+        (changed, is_new || has_jumped)
     }
 
     /// Keeps nodes from voting if their clocks differ from the others. Ends that if a majority later agrees with such a
@@ -134,8 +137,8 @@ impl Nodes {
         }
     }
 
-    /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more. If the restart
-    /// check is off, the node still votes.
+    /// Learns the time of a server. Returns true if the clock has jumped. Then the node does not vote any more, unless the
+    /// restart check is off.
     pub(crate) fn on_clock(
         &mut self,
         now: Instant,
@@ -151,12 +154,11 @@ impl Nodes {
             return false;
         };
         let jump = clock.follow(sample, config.drift);
-        let Some(by) = jump.filter(|_| config.restart_check != RestartCheck::Off) else {
-            return false;
-        };
-        let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
-        self.quarantine_by_clock(node, term);
-        true
+        if let Some(by) = jump.filter(|_| config.restart_check != RestartCheck::Off) {
+            let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
+            self.quarantine_by_clock(node, term);
+        }
+        jump.is_some()
     }
 
     /// Sends `arm.lua`. If the node is armed, the script only reports that. Otherwise it starts the node's quarantine, or arms
@@ -212,11 +214,13 @@ impl Nodes {
         true
     }
 
-    /// A node has refused a lock because it is not armed: it was flushed, or a replica was promoted.
-    pub(crate) fn on_not_armed(&mut self, node: NodeId, commands: &mut VecDeque<Command>) {
-        if self.trust(node) == Some(&Trust::Trusted) {
+    /// A node has refused a lock because it is not armed: it was flushed, or a replica was promoted. Returns true if that is news.
+    pub(crate) fn on_not_armed(&mut self, node: NodeId, commands: &mut VecDeque<Command>) -> bool {
+        let is_news = self.trust(node) == Some(&Trust::Trusted);
+        if is_news {
             self.ask_to_arm(node, false, commands);
         }
+        is_news
     }
 
     /// Ends the quarantine of a node, or asks it again whether it is armed.

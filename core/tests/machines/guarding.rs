@@ -11,21 +11,46 @@ use crate::support::{
     quarantine, run_to, up,
 };
 
-/// The key has expired, and a new client can take the lock. The renewal tells the holder.
+/// The renewal repairs the node, or tells the holder that its lock is lost.
 #[test]
-fn a_lease_is_renewed_at_once_after_a_jump_of_the_clock() {
-    let mut world = guarded(1, RestartCheck::Uptime);
-    world.ready_with(0, up(1_000));
-    world.set.handle_clock(world.now, node(0), clock(&world, 0));
-    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
-    world.set.acquire(world.now, request).unwrap();
-    let acquire = world.command(Operation::Acquire);
-    world.answer_all(&acquire, &Said::Done);
-    run_to(&mut world, 100);
-    let jumped = clock(&world, 60_000_000);
-    world.set.handle_clock(world.now, node(0), jumped);
-    world.set.handle_timeout(world.now);
-    world.command(Operation::Extend);
+fn a_lease_is_renewed_at_once_if_a_node_may_have_lost_its_key() {
+    let jump: fn(&mut World) = |world| {
+        let jumped = clock(world, 60_000_000);
+        world.set.handle_clock(world.now, node(0), jumped);
+    };
+    let jump_while_away = |world: &mut World| {
+        world.down(0);
+        world.ready_with(0, ahead(world, 60));
+    };
+    let flush = |world: &mut World| {
+        world.acquire_key("other", Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.answer(0, &acquire, Said::NotArmed);
+        world.command(Operation::Arm);
+    };
+    for (check, lose_key) in [
+        (RestartCheck::Uptime, jump),
+        (RestartCheck::Off, jump),
+        (RestartCheck::Uptime, jump_while_away),
+        (RestartCheck::Strict, flush),
+    ] {
+        let mut world = guarded(3, check);
+        for index in 0..3 {
+            world.ready_with(index, ahead(&world, 0));
+            if check == RestartCheck::Strict {
+                let arm = world.command(Operation::Arm);
+                world.answer(index, &arm, Said::Done);
+            }
+        }
+        let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+        world.set.acquire(world.now, request).unwrap();
+        let acquire = world.command(Operation::Acquire);
+        world.answer_all(&acquire, &Said::Done);
+        run_to(&mut world, 100);
+        lose_key(&mut world);
+        world.set.handle_timeout(world.now);
+        world.command(Operation::Extend);
+    }
 }
 
 #[test]
