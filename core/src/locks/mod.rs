@@ -38,7 +38,6 @@ use crate::lock::lease::Lease;
 use crate::lock::release::PendingRelease;
 use crate::lock::round::RoundAnswer;
 use crate::nodes::id::{NodeId, NodeSet};
-use crate::nodes::quarantine::RestartCheck;
 use crate::nodes::server_info::ClockSample;
 use crate::owner::Owner;
 use crate::request::{
@@ -354,11 +353,13 @@ impl Locks {
     /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
     pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
         let now = self.advance(now);
+        let was_trusted = !self.cx.nodes.is_distrusted(node);
         if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
-            self.renew_all();
-            if self.cx.config.restart_check != RestartCheck::Off {
-                self.on_node_change(node, None);
+            // Only the first jump counts: if a clock is too fast, the answers to these renewals show the next one.
+            if was_trusted {
+                self.renew_all();
             }
+            self.on_node_change(node, None);
         }
     }
 

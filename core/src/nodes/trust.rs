@@ -137,8 +137,8 @@ impl Nodes {
         }
     }
 
-    /// Learns the time of a server. Returns true if the clock has jumped. Then the node does not vote any more, unless the
-    /// restart check is off.
+    /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more. If the restart
+    /// check is off, the node still votes.
     pub(crate) fn on_clock(
         &mut self,
         now: Instant,
@@ -154,11 +154,12 @@ impl Nodes {
             return false;
         };
         let jump = clock.follow(sample, config.drift);
-        if let Some(by) = jump.filter(|_| config.restart_check != RestartCheck::Off) {
-            let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
-            self.quarantine_by_clock(node, term);
-        }
-        jump.is_some()
+        let Some(by) = jump.filter(|_| config.restart_check != RestartCheck::Off) else {
+            return false;
+        };
+        let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
+        self.quarantine_by_clock(node, term);
+        true
     }
 
     /// Sends `arm.lua`. If the node is armed, the script only reports that. Otherwise it starts the node's quarantine, or arms

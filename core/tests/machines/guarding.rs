@@ -30,7 +30,6 @@ fn a_lease_is_renewed_at_once_if_a_node_may_have_lost_its_key() {
     };
     for (check, lose_key) in [
         (RestartCheck::Uptime, jump),
-        (RestartCheck::Off, jump),
         (RestartCheck::Uptime, jump_while_away),
         (RestartCheck::Strict, flush),
     ] {

@@ -597,6 +597,23 @@ fn a_key_is_still_granted_if_callers_cancel_under_overload() {
     }
 }
 
+/// Each answer of that node shows a new jump of its clock. If each jump caused renewals, they would never end.
+#[test]
+fn a_clock_that_is_too_fast_causes_no_storm_of_renewals() {
+    for check in [RestartCheck::Uptime, RestartCheck::Off] {
+        let world = Hosts::new(3, 0);
+        let client = world.builder().restart_check(check).build().unwrap();
+        let acquire = |key: u32| world.run(client.lock(key.to_string()).acquire()).unwrap();
+        let _guards: Vec<_> = (0..300).map(acquire).collect();
+        for step in 0..8_000 {
+            world.set_ahead(0, Duration::from_micros(200) * step);
+            pass(&world, Duration::from_millis(1));
+        }
+        let renewed = client.metrics().renewed;
+        assert!(renewed < 1_500, "{check:?}: {renewed} renewals");
+    }
+}
+
 /// The first waiters of all clients are about to give up at the same time, and the nodes grant the lock only to the oldest one.
 #[test]
 fn a_fair_queue_still_grants_if_requests_come_faster_than_they_are_served() {
