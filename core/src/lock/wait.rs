@@ -371,7 +371,11 @@ impl Acquisition {
     /// because they promise an order.
     pub(crate) fn has_just_reached_front(&self, cx: &Context) -> bool {
         let is_first_round = self.attempt == 1 && self.places.is_none();
-        let has_waited = |round: Round| self.received + cx.round_took * 2 < round.started;
+        let has_waited = |round: Round| {
+            // `round_took` is out of date if all rounds are cancelled
+            let long = (cx.round_took * 2).max(cx.now.duration_since(round.started));
+            self.received + long < round.started
+        };
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
 

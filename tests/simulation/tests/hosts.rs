@@ -597,6 +597,28 @@ fn a_key_is_still_granted_if_callers_cancel_under_overload() {
     }
 }
 
+/// The other callers cancel before any round can end, so the client never learns how long a round takes.
+#[test]
+fn a_patient_waiter_is_not_overtaken_by_callers_that_always_cancel() {
+    let world = Hosts::new(3, 0).distant(&[50; 3]);
+    let client = world.builder().build().unwrap();
+    pass(&world, SECOND * 2);
+    let mut patient = None;
+    for caller in 0..500 {
+        let (lock, clock) = (client.lock("hot").acquire(), world.clone());
+        if caller == 100 {
+            patient = Some(world.spawn(async { lock.await.unwrap().grant().waited }));
+        } else {
+            let patience = Duration::from_millis(30);
+            let caller = async move { within(&clock, patience, lock).await.is_some() };
+            world.spawn(caller).detach();
+        }
+        pass(&world, Duration::from_millis(7));
+    }
+    let waited = world.run(patient.unwrap());
+    assert!(waited < SECOND, "{waited:?}");
+}
+
 /// Each answer of that node shows a new jump of its clock. If each jump caused renewals, they would never end.
 #[test]
 fn a_clock_that_is_too_fast_causes_no_storm_of_renewals() {
