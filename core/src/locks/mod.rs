@@ -357,7 +357,7 @@ impl Locks {
         if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
             // Only the first jump counts: if a clock is too fast, the answers to these renewals show the next one.
             if was_trusted {
-                self.renew_all();
+                self.table.renew_all(self.cx.now);
             }
             self.on_node_change(node, None);
         }
@@ -376,7 +376,7 @@ impl Locks {
                 if answer == Ok(AcquireReply::NotArmed)
                     && self.cx.nodes.on_not_armed(node, &mut self.cx.commands)
                 {
-                    self.renew_all();
+                    self.table.renew_all(self.cx.now);
                 }
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }

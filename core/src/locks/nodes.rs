@@ -1,7 +1,5 @@
 //! What changes of nodes and cluster slots mean for the locks.
 
-use core::time::Duration;
-
 use super::Locks;
 use crate::cluster::redirect::RedirectTarget;
 use crate::cluster::slots::SlotMap;
@@ -17,9 +15,6 @@ use crate::util::slab::Id;
 use crate::wire::command::{CommandId, Operation};
 use crate::wire::key_names::key_of_channel;
 use crate::wire::reply::{Answer, CommandError};
-
-/// The time between the early renewals of two locks, so that not all of them act at once.
-const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 
 /// If a key has more listeners than this, those that wait for a latch stop listening. Otherwise each release would visit all of
 /// them. Up to this number, all stay subscribed, because a new subscription costs a round.
@@ -55,7 +50,7 @@ impl Locks {
             let cx = &mut self.cx;
             let (changed, may_lack_keys) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
             if may_lack_keys {
-                self.renew_all();
+                self.table.renew_all(now);
             }
             others = changed.difference(node.into());
             self.queues
@@ -75,16 +70,6 @@ impl Locks {
         // these come last, so that a round that loses their votes can already count on the new node
         for other in others {
             self.on_node_change(other, None);
-        }
-    }
-
-    /// A node may have lost our keys. A renewal repairs it, or tells the holder that its lock is lost.
-    pub(super) fn renew_all(&mut self) {
-        let mut at = self.cx.now;
-        for id in self.table.entries.ids() {
-            if self.holding(id, |lease, _| lease.renew_by(at)).is_some() {
-                at += RENEWAL_SPACING;
-            }
         }
     }
 

@@ -12,7 +12,11 @@ use crate::lock::context::{Context, Validity};
 use crate::lock::fairness::Places;
 use crate::lock::lease::Lease;
 use crate::request::AcquireRequest;
+use crate::time::Instant;
 use crate::util::slab::{Id, Slab};
+
+/// The time between the early renewals of two locks, so that not all of them act at once.
+const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 
 /// All locks of a client, with a timer for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -165,6 +169,19 @@ impl Table {
             Lock::Acquiring(acquisition) => Some(act(acquisition)),
             Lock::Held(_) | Lock::Lost(_) => None,
         })?
+    }
+
+    /// Renews all leases soon, because a node may have lost their keys. That repairs the node, or tells the holder of its loss.
+    pub(super) fn renew_all(&mut self, now: Instant) {
+        let mut at = now;
+        for id in self.entries.ids() {
+            self.with(id, |lock| {
+                if let Lock::Held(lease) = lock {
+                    lease.renew_by(at);
+                    at += RENEWAL_SPACING;
+                }
+            });
+        }
     }
 
     /// Replaces the acquisition of a lock by its lease. If the lock is in a key queue, returns the queue, what the lock has
