@@ -242,7 +242,7 @@ fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
     Err(shell.args(["-c", r#"exec "$0" "$@""#]).args(words).exec())
 }
 
-/// Continues those of the processes that are stopped. A program in a terminal may draw its screen again after each `SIGCONT`.
+/// Sends `SIGCONT` only to the stopped processes, because a program in a terminal may draw its screen again after that signal.
 pub(super) fn continue_stopped(all: impl IntoIterator<Item = Pid>) {
     for pid in all.into_iter().filter(|it| is_stopped(*it) == Some(true)) {
         let _ = kill_process(pid, Signal::CONT);
