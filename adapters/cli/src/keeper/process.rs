@@ -14,7 +14,8 @@ use rustix::process::{
 
 use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
 use super::tree::{
-    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_stopped, own_group, threads,
+    ADOPTS, CommandState, ProcessTree, descendants, error_number, is_for_all_steps, is_stopped,
+    own_group, threads,
 };
 use super::witness::Witness;
 use crate::args::Background;
@@ -261,8 +262,7 @@ impl Supervision {
                 // Ctrl-Z stops the witness too
                 Ok(Some((_, status))) if status.stopped() || status.continued() => {}
                 Ok(Some((pid, _))) if self.witness_pid() == Some(pid) => {
-                    let unanswered = self.witness.take().map(Witness::into_unanswered);
-                    for signal in unanswered.into_iter().flatten() {
+                    for signal in self.witness.take().iter().flat_map(Witness::unanswered) {
                         // the command may get the signal twice, but never misses it
                         self.on_signal(signal);
                     }
@@ -462,7 +462,9 @@ impl Supervision {
         let got = self.got.remove(&signal.as_raw());
         let was_sent_to_all = got.is_some_and(|at| Moment::now().since(at) <= AT_ONCE);
         if signal == Signal::CONT {
-            if matches!(self.tree.state, CommandState::Stopped) {
+            // after `kill PID; kill -CONT PID`, the command must first get the other signal, and `SIGCONT` follows that
+            let mut pending = self.witness.iter().flat_map(Witness::unanswered);
+            if matches!(self.tree.state, CommandState::Stopped) && !pending.any(is_for_all_steps) {
                 self.tree.signal_all(signal, &[]);
             }
             return;

@@ -250,7 +250,7 @@ pub(super) fn continue_stopped(all: impl IntoIterator<Item = Pid>) {
 }
 
 /// Whether a terminal sends this signal to all steps of a script.
-fn is_for_all_steps(signal: Signal) -> bool {
+pub(super) fn is_for_all_steps(signal: Signal) -> bool {
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
 }
 

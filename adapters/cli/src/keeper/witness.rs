@@ -109,9 +109,9 @@ impl Witness {
             .collect()
     }
 
-    /// The questions that the witness did not answer before it was killed.
-    pub(super) fn into_unanswered(self) -> impl Iterator<Item = Signal> {
-        self.unanswered.into_iter().flatten()
+    /// The questions that the witness has not answered.
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = Signal> {
+        self.unanswered.iter().flatten().copied()
     }
 
     /// Kills the witness. A stopped one would not notice that its input has ended.

@@ -488,22 +488,25 @@ fn an_outage_is_not_blamed_on_a_stopped_command() {
     }
 }
 
-/// No shell continues the command, so it would keep the lock without end.
+/// If the job leads its session, no shell continues the command. Otherwise `quorlock` stops too, and needs `SIGCONT` itself.
 #[test]
-fn a_stopped_command_gets_sigterm_if_its_job_leads_the_session() {
+fn a_stopped_command_gets_sigterm_before_it_goes_on() {
     let _turn = turn::take();
-    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let script = "trap exit TERM; echo $$ > part; mv part pid; kill -STOP $$; echo > late";
-    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
-    shell.press("set +m; exec sh start\n");
-    let (command, quorlock) = (shell.marks().pid("pid"), shell.marks().pid("quorlock"));
-    wait_until("the stop", || (state(command) == 'T').then_some(()));
-    kill_process(quorlock, Signal::TERM).unwrap();
-    wait_for_death(quorlock);
-    assert!(
-        !shell.marks().path("late").exists(),
-        "it was continued before the signal came"
-    );
+    for (start, stops_too) in [("set +m; exec sh start\n", false), ("sh start\n", true)] {
+        let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+        let script = "trap exit TERM; echo $$ > part; mv part pid; kill -STOP $$; echo > late";
+        shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+        shell.press(start);
+        let (command, quorlock) = (shell.marks().pid("pid"), shell.marks().pid("quorlock"));
+        let stopped = if stops_too { quorlock } else { command };
+        wait_until("the stop", || (state(stopped) == 'T').then_some(()));
+        kill_process(quorlock, Signal::TERM).unwrap();
+        if stops_too {
+            kill_process(quorlock, Signal::CONT).unwrap();
+        }
+        wait_for_death(quorlock);
+        assert!(!shell.marks().path("late").exists(), "{start}");
+    }
 }
 
 /// The kernel hangs up a stopped job that no shell can continue.
