@@ -148,7 +148,11 @@ impl Acquisition {
             let reason = self.failure(cx, &round);
             // a pending round still waits for nodes that have stalled, so it does not show the outage
             if reason != AcquireFailure::Deadline || has_quorum {
-                let (reason, problems) = self.explain(cx, &round, reason);
+                let (reason, problems) = match self.request.adopts {
+                    None => self.explain(cx, &round, reason),
+                    // what is an outage for an adoption need not be one for the locks behind it
+                    Some(_) => (reason, self.problems(cx, &round)),
+                };
                 return (Some(reason), problems);
             }
         }

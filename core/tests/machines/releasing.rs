@@ -1170,6 +1170,23 @@ fn a_waiter_behind_an_adoption_names_the_nodes_that_are_down() {
     assert_eq!(failed.problems, [(node(1), down.clone()), (node(2), down)]);
 }
 
+/// A quorum may still grant the adoption, so its own failure would be an outage. But for the waiter, another owner has the key.
+#[test]
+fn a_waiter_behind_an_adoption_does_not_report_an_outage() {
+    let mut world = World::new(3);
+    world.down(2);
+    let (_, command) = adopt(&mut world, other_owner());
+    world.acquire(Wait::Until(at(1)));
+    world.answer(0, &command, both(Said::Done, Said::Done));
+    world.answer(1, &command, both(Said::Missing, held(900)));
+    world.set.handle_timeout(at(1));
+    let reason = failure(world.event()).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
+}
+
 fn other_owner() -> Owner {
     Owner::new(ClientId::from_random(*b"some other child"), 1)
 }
