@@ -340,13 +340,13 @@ impl PendingRelease {
         if let Some(next) = &mut self.next_owner {
             match error.kind() {
                 ErrorKind::NoScript if self.sent_eval.insert(node) => {}
-                ErrorKind::NoScript => {
+                // a full server can still delete a key
+                ErrorKind::Transient if error.code() == "OOM" => next.on_refused(nodes, node),
+                ErrorKind::NoScript | ErrorKind::Transient => {
                     self.sent_eval.remove(node);
                     return self.pause(node, now);
                 }
-                // a full server can still delete a key
-                ErrorKind::Transient if error.code() != "OOM" => return self.pause(node, now),
-                ErrorKind::Permanent | ErrorKind::Transient => next.on_refused(nodes, node),
+                ErrorKind::Permanent => next.on_refused(nodes, node),
             }
         }
         self.unsent.insert(node);

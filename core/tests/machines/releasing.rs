@@ -562,9 +562,18 @@ fn a_mark_pauses_after_the_second_noscript() {
     world.answer(0, &mark, failed("NOSCRIPT No matching script"));
     let again = world.command(Operation::HandOver);
     world.answer(0, &again, failed("NOSCRIPT No matching script"));
-    assert!(again.use_eval && world.next_command().is_none());
-    world.run_to(150);
-    world.command(Operation::HandOver);
+    assert!(again.use_eval);
+    // each later attempt falls back to `EVAL` at once, whatever error has ended the last one
+    for time in [150, 600] {
+        world.no_event();
+        world.no_command();
+        world.run_to(time);
+        let mark = world.command(Operation::HandOver);
+        world.answer(0, &mark, failed("NOSCRIPT No matching script"));
+        let again = world.command(Operation::HandOver);
+        assert!(again.use_eval);
+        world.answer(0, &again, failed("BUSY Redis is busy running a script"));
+    }
 }
 
 #[test]
