@@ -17,6 +17,7 @@ use super::round::{Round, Vote};
 use super::split_vote::SAME_TIME;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::quorum::Decision;
 use crate::request::Wait;
 use crate::time::Instant;
 
@@ -372,9 +373,9 @@ impl Acquisition {
     pub(crate) fn has_just_reached_front(&self, cx: &Context) -> bool {
         let is_first_round = self.attempt == 1 && self.places.is_none();
         let has_waited = |round: Round| {
-            // `round_took` is out of date if all rounds are cancelled
+            // `round_took` is out of date if all rounds are cancelled, so the age of this round counts too
             let long = (cx.round_took * 2).max(cx.now.duration_since(round.started));
-            self.received + long < round.started
+            self.received + long < round.started && round.decision() != Decision::Lost
         };
         is_first_round && matches!(self.state, State::Acquiring(round) if has_waited(round))
     }
