@@ -944,7 +944,7 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// Draws the token again if a round asks its first nodes only now. No node has the token yet, and by now the clocks are known.
+    /// Draws the token again if the round now asks a node, and no node can have accepted the old one. By now the clocks are known.
     fn refresh_token(&self, cx: &mut Context, before: &Round, round: &mut Round) {
         if before.asked.union(before.asked_twice).is_empty() && !round.asked.is_empty() {
             let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));

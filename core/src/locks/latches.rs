@@ -50,9 +50,9 @@ impl Latches {
         false
     }
 
-    /// Frees the latches of a lock, and ends its wait for latches. Gives the freed latches to the oldest waiters that can use
-    /// them. It only sets the timers of these waiters and starts no round, so the release of this lock is sent first, and there
-    /// is no recursion.
+    /// Frees the latches of a lock, and ends its wait for latches. Gives the freed latches to waiters that can use them, usually
+    /// the oldest. It only sets the timers of these waiters and starts no round, so the release of this lock is sent first, and
+    /// there is no recursion.
     pub(super) fn pass(&mut self, locks: &mut Table, cx: &mut Context, id: Id) {
         let found = locks.get(id);
         let Some(keys) = found.keys().filter(|keys| keys.are_several()).cloned() else {

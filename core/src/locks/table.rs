@@ -171,7 +171,7 @@ impl Table {
         })?
     }
 
-    /// Renews all leases soon, because a node may have lost their keys. That repairs the node, or tells the holder of its loss.
+    /// Renews all leases soon, because a node may have lost their keys. A renewal repairs the node, or shows that the lock is lost.
     pub(super) fn renew_all(&mut self, now: Instant) {
         let mut at = now;
         for id in self.entries.ids() {

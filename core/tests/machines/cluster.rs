@@ -1957,7 +1957,7 @@ fn a_request_in_line_does_not_wait_for_a_silent_seed_with_other_slots() {
     assert!(world.sent("b").contains("foo"));
 }
 
-/// A node that has lost its counters accepts any token. So a token that was drawn without a clock must not reach it.
+/// A token that is drawn without a clock is 0, or follows an old counter. A node that has lost its counters would accept the latter.
 #[test]
 fn a_round_that_follows_its_slot_takes_its_token_from_the_clock() {
     const NOW_US: u64 = 1_700_000_000_000_000;
