@@ -14,7 +14,7 @@ use clock::{ServerClock, lower_median};
 use id::{MAX_NODES, NodeId, NodeSet};
 use problem::Problem;
 use quarantine::{QuarantineCause, QuarantineTerm, RestartCheck};
-use server_info::{RunId, ServerInfo};
+use server_info::{ClockSample, RunId, ServerInfo};
 
 use crate::config::Config;
 use crate::event::Warning;
@@ -440,6 +440,25 @@ impl Nodes {
     /// Nodes that may still have one of our keys, or lack a mark, although the release has ended.
     pub(crate) fn unconfirmed(&self, now: Instant) -> NodeSet {
         self.filter(self.members, |it| it.unconfirmed_until > now)
+    }
+
+    /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more.
+    pub(crate) fn on_clock(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        sample: ClockSample,
+    ) -> bool {
+        let Some(entry) = self.entries.get_mut(node.index()) else {
+            return false;
+        };
+        let Some(clock) = &mut entry.clock else {
+            entry.clock = Some(ServerClock::new(sample, config.drift));
+            return false;
+        };
+        let jump = clock.follow(sample, config.drift);
+        jump.is_some_and(|by| self.on_clock_jump(now, config, node, by))
     }
 
     pub(crate) fn clock(&self, node: NodeId) -> Option<&ServerClock> {

@@ -5,11 +5,10 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::clock::ServerClock;
 use super::id::{NodeId, NodeSet};
 use super::problem::Problem;
 use super::quarantine::{ARMED_KEY, QuarantineCause, QuarantineTerm, RestartCheck, young_for};
-use super::server_info::{ClockSample, ServerInfo};
+use super::server_info::ServerInfo;
 use super::{Nodes, Trust, put};
 use crate::config::Config;
 use crate::lock::fairness::Fairness;
@@ -138,29 +137,20 @@ impl Nodes {
         }
     }
 
-    /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more. If the restart
-    /// check is off, the node still votes.
-    pub(crate) fn on_clock(
+    /// Keeps a node from voting because its clock has jumped. Returns false if the restart check is off: then the node still votes.
+    pub(super) fn on_clock_jump(
         &mut self,
         now: Instant,
         config: &Config,
         node: NodeId,
-        sample: ClockSample,
+        by: Duration,
     ) -> bool {
-        let Some(entry) = self.entries.get_mut(node.index()) else {
-            return false;
-        };
-        let Some(clock) = &mut entry.clock else {
-            entry.clock = Some(ServerClock::new(sample, config.drift));
-            return false;
-        };
-        let jump = clock.follow(sample, config.drift);
-        let Some(by) = jump.filter(|_| config.restart_check != RestartCheck::Off) else {
-            return false;
-        };
-        let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
-        self.quarantine_by_clock(node, term);
-        true
+        let is_checked = config.restart_check != RestartCheck::Off;
+        if is_checked {
+            let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
+            self.quarantine_by_clock(node, term);
+        }
+        is_checked
     }
 
     /// Sends `arm.lua`. If the node is armed, the script only reports that. Otherwise it starts the node's quarantine, or arms
