@@ -298,10 +298,7 @@ impl PendingRelease {
                 // a waiter starts a release after each lost round; repeating all of them would flood a failing proxy
                 ErrorKind::NoScript | ErrorKind::Transient
                     if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
-                ErrorKind::NoScript | ErrorKind::Transient => {
-                    self.sent_eval.remove(node);
-                    self.pause(node, now);
-                }
+                ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
                 ErrorKind::Permanent if self.confirmed.contains(node) => {
                     nodes.note_unconfirmed(node, self.keys_end);
@@ -342,10 +339,7 @@ impl PendingRelease {
                 ErrorKind::NoScript if self.sent_eval.insert(node) => {}
                 // a full server can still delete a key
                 ErrorKind::Transient if error.code() == "OOM" => next.on_refused(nodes, node),
-                ErrorKind::NoScript | ErrorKind::Transient => {
-                    self.sent_eval.remove(node);
-                    return self.pause(node, now);
-                }
+                ErrorKind::NoScript | ErrorKind::Transient => return self.pause(node, now),
                 ErrorKind::Permanent => next.on_refused(nodes, node),
             }
         }
@@ -475,8 +469,9 @@ impl PendingRelease {
         self.sent_eval = NodeSet::EMPTY;
     }
 
-    /// Sends the release to this node again after a pause.
+    /// Sends the release to this node again after a pause. That attempt may fall back to `EVAL` again.
     fn pause(&mut self, node: NodeId, now: Instant) {
+        self.sent_eval.remove(node);
         self.retry(node, now + RETRY.pause(u32::from(self.pauses) + 1));
     }
 
