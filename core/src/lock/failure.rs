@@ -19,7 +19,14 @@ const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 impl Acquisition {
     /// Reports that the acquisition has failed in this round, with the problem of each node.
     pub(super) fn fail(&mut self, cx: &mut Context, round: &Round, reason: AcquireFailure) -> Next {
-        let (reason, problems) = self.explain(cx, round, reason);
+        let (mut reason, problems) = self.explain(cx, round, reason);
+        if matches!(reason, AcquireFailure::Contended { .. })
+            && self.request.adopts.is_some()
+            && round.group.suffices_without(round.contended)
+        {
+            // the nodes that have not refused may still have the detached lock, and they are a quorum
+            reason = AcquireFailure::Unreachable;
+        }
         cx.emit(Event::AcquireFailed(AcquireFailed {
             lock: LockId(self.id),
             user_data: self.request.user_data,
@@ -29,36 +36,24 @@ impl Acquisition {
         Next::Failed
     }
 
-    /// The reason and the problems to report for a round that was lost for this `reason`.
+    /// The reason and the problems to report for a round that was lost for this `reason`. A round that looks `Contended` is
+    /// reported as `Unreachable` if each quorum needs a node that has lately had too few replicas.
     fn explain(
         &self,
         cx: &Context,
         round: &Round,
         reason: AcquireFailure,
     ) -> (AcquireFailure, Vec<(NodeId, Problem)>) {
-        if let AcquireFailure::Contended { .. } = reason
-            && let Some(problems) = self.outage(cx, round)
-        {
-            (AcquireFailure::Unreachable, problems)
-        } else {
-            (reason, self.problems(cx, round))
+        if let AcquireFailure::Contended { .. } = reason {
+            let unreplicated = self.history().unreplicated.iter();
+            let recent = unreplicated.filter(|it| cx.now < it.at + REPLICA_OUTAGE);
+            let problems: Vec<_> = recent.map(|it| (it.node, it.problem.clone())).collect();
+            let without_replicas = problems.iter().map(|(node, _)| *node).collect();
+            if !round.group.suffices_without(without_replicas) {
+                return (AcquireFailure::Unreachable, problems);
+            }
         }
-    }
-
-    /// Returns the problems of the nodes if a round that looks `Contended` should be reported as `Unreachable`. Either each
-    /// quorum needs a node that has lately had too few replicas, or this is an adoption that a quorum may still grant.
-    fn outage(&self, cx: &Context, round: &Round) -> Option<Vec<(NodeId, Problem)>> {
-        let unreplicated = self.history().unreplicated.iter();
-        let recent = unreplicated.filter(|it| cx.now < it.at + REPLICA_OUTAGE);
-        let problems: Vec<_> = recent.map(|it| (it.node, it.problem.clone())).collect();
-        let without_replicas = problems.iter().map(|(node, _)| *node).collect();
-        if !round.group.suffices_without(without_replicas) {
-            return Some(problems);
-        }
-        // the nodes that have not refused may still have the detached lock, and they are a quorum
-        let may_adopt =
-            self.request.adopts.is_some() && round.group.suffices_without(round.contended);
-        may_adopt.then(|| self.problems(cx, round))
+        (reason, self.problems(cx, round))
     }
 
     /// Why a round has not won.
@@ -148,11 +143,7 @@ impl Acquisition {
             let reason = self.failure(cx, &round);
             // a pending round still waits for nodes that have stalled, so it does not show the outage
             if reason != AcquireFailure::Deadline || has_quorum {
-                let (reason, problems) = match self.request.adopts {
-                    None => self.explain(cx, &round, reason),
-                    // what is an outage for an adoption need not be one for the locks behind it
-                    Some(_) => (reason, self.problems(cx, &round)),
-                };
+                let (reason, problems) = self.explain(cx, &round, reason);
                 return (Some(reason), problems);
             }
         }
