@@ -309,7 +309,7 @@ impl Supervision {
 
     fn command_ended(&mut self, status: WaitStatus) {
         if matches!(self.tree.state, CommandState::Stopped) {
-            // `quorlock` is stopped too, and must continue to release the lock
+            // `quorlock` is stopped too, and must continue to renew the lock while the other steps end
             self.stop_or_continue_quorlock(Signal::CONT);
         }
         self.tree.state = CommandState::Ended(status);
