@@ -31,6 +31,9 @@ const SWITCHES: &str = "+switch-master";
 /// other replicas follow, which may take minutes.
 const PROMOTIONS: &str = "+promoted-slave";
 
+/// A sentinel that needs no password answers `AUTH` with an error that has these words.
+const NO_PASSWORD: &str = "without any password configured";
+
 /// The longest reply of a sentinel has about 25 fields.
 const LIMITS: DecodeLimits = DecodeLimits {
     depth: 2,
@@ -170,10 +173,13 @@ impl Sentinel {
         let mut primary = None;
         while let Some(reply) = self.decoder.decode(input)? {
             let said = match (self.expected, reply.value()) {
-                (SentinelQuestion::Login, Value::Error(line)) => {
-                    return Err(SentinelError::Refused(ServerError::new(line)));
-                }
-                (SentinelQuestion::Login, _) => None,
+                (SentinelQuestion::Login, reply) => match reply.as_error().map(ServerError::new) {
+                    // An operator must be able to give the clients a password before the sentinels ask for it.
+                    Some(error) if !error.message().contains(NO_PASSWORD) => {
+                        return Err(SentinelError::Refused(error));
+                    }
+                    _ => None,
+                },
                 (SentinelQuestion::Epoch, reply) => {
                     self.refusal = reply.as_error().map(ServerError::new);
                     self.epoch = epoch(reply);

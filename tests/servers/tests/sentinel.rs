@@ -24,6 +24,7 @@ on_each_make!(
     a_primary_that_is_silent_is_left_when_it_is_replaced,
     a_sentinel_that_has_missed_a_failover_is_outvoted,
     a_client_follows_a_failover_that_a_frozen_replica_holds_up,
+    a_sentinel_without_a_password_accepts_a_client_with_one,
 );
 
 const KEY: &str = "key";
@@ -452,6 +453,40 @@ fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() 
     // after some seconds, the sentinel makes the old primary close its connections
     let waited = began.elapsed();
     assert!(waited < Duration::from_secs(2), "{waited:?}");
+}
+
+/// An operator who introduces a password gives it to the clients first, and then to the sentinels.
+fn a_sentinel_without_a_password_accepts_a_client_with_one(plain: &Options) {
+    let primary = Server::start(plain);
+    let sentinel = sentinel_of(&primary, 1, plain);
+    let url = format!("redis+sentinel://{}/orders", sentinel.address());
+    let client = client_of(&format!("{url}?sentinel_password=secret"));
+    smol::block_on(lock_on(&client, &primary));
+}
+
+/// If the client asked again at once, a sentinel that restarts would refuse the connection, and the client would log a warning.
+#[test]
+fn a_client_pauses_after_a_sentinel_has_ended_an_old_connection() {
+    let primary = Server::start(&Options::new());
+    let good = sentinel_of(&primary, 5, &Options::new());
+    let restarting = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (first, second) = (good.address(), restarting.local_addr().unwrap());
+    let _client = client_of(&format!(
+        "redis+sentinel://{first}/orders?sentinel={second}"
+    ));
+    let (mut socket, _) = restarting.accept().unwrap();
+    let mut replies = BytesMut::new();
+    encode::command(&mut replies, &[b"config-epoch", b"5"]);
+    let port = primary.port().to_string();
+    encode::command(&mut replies, &[b"127.0.0.1", port.as_bytes()]);
+    socket.write_all(&replies).unwrap();
+    // longer than the shortest time between two connections
+    thread::sleep(Duration::from_millis(1_200));
+    let ended = Instant::now();
+    drop(socket);
+    restarting.accept().unwrap();
+    let paused = ended.elapsed();
+    assert!(paused > Duration::from_millis(900), "{paused:?}");
 }
 
 /// On each connection, the faulty sentinel names an old primary, and then announces a failover to the present one.
