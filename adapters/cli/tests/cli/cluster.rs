@@ -140,6 +140,24 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// The check of the seeds and the client must not need their connections at the same time.
+#[test]
+fn run_checks_seeds_that_have_room_for_one_connection() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let urls = servers.each_ref().map(Server::url);
+    let mut admins = servers.each_ref().map(Connection::to);
+    for admin in &mut admins {
+        admin.order(&["CONFIG", "SET", "maxclients", "2"]);
+    }
+    let ran = outcome(quorlock_on("run", &urls, &["--cluster", "job", "true"]));
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+    for admin in &mut admins {
+        let stats = admin.call(&["INFO", "stats"]);
+        let stats = String::from_utf8_lossy(stats.bytes());
+        assert!(stats.contains("rejected_connections:0"), "{stats}");
+    }
+}
+
 /// The check asks twice, in case it has met a failover. A seed that is silent the second time is still suspect.
 #[test]
 fn run_refuses_different_clusters_even_if_one_goes_silent() {
@@ -223,8 +241,9 @@ fn a_missing_permission_to_read_the_slots_is_named() {
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
     let warning = ran.event("warning")["warning"].to_string();
     assert!(warning.contains("+cluster|slots"), "{warning}");
-    for subcommand in ["status", "list"] {
-        let ran = outcome(quorlock_on(subcommand, &[server.url()], &["--cluster"]));
+    for command in [&["run", "-n", "job", "true"][..], &["status"], &["list"]] {
+        let arguments = [&["--cluster"], &command[1..]].concat();
+        let ran = outcome(quorlock_on(command[0], &[server.url()], &arguments));
         assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
         assert!(!ran.stderr.contains("not answered"), "{}", ran.stderr);
     }
