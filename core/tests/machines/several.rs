@@ -479,6 +479,29 @@ fn the_oldest_latch_waiter_that_is_left_gets_the_latch() {
     assert_eq!(*grant_next(&mut world), ["a", "d"]);
 }
 
+/// The first waiter has waited long. If it is cancelled in its first round, the next one is probably about to be cancelled too.
+#[test]
+fn the_newest_latch_waiter_goes_next_after_a_cancel_but_not_after_a_refusal() {
+    for (is_cancelled, next) in [(true, ["a", "e"]), (false, ["a", "d"])] {
+        let (mut world, holder) = holding_latches();
+        let [first, ..] = ["c", "d", "e"].map(|key| {
+            world.now += millis(1);
+            world.acquire_all(&["a", key], Wait::Forever)
+        });
+        world.now += millis(50);
+        world.set.detach(world.now, holder).unwrap();
+        world.set.handle_timeout(world.now);
+        let round = world.command(Operation::Acquire);
+        if is_cancelled {
+            world.set.cancel(world.now, first);
+            world.command(Operation::Release);
+        } else {
+            world.answer(0, &round, held(500));
+        }
+        assert_eq!(*grant_next(&mut world), next);
+    }
+}
+
 #[test]
 fn a_lost_lock_gives_its_latches_up() {
     let (mut world, _) = holding_latches();
