@@ -15,7 +15,8 @@ use crate::util::slab::Id;
 use crate::wire::reply::{CommandError, StoredLock};
 use crate::wire::server_error::ServerError;
 
-/// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. No other lock ever gets the same name.
+/// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. A name comes back only after four billion
+/// other locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LockId(pub(crate) Id);
 
@@ -35,7 +36,7 @@ impl LockId {
 
 /// What happened to a lock or a node. A lock first gets `Acquired` or `AcquireFailed`. After `Acquired` there can be any number
 /// of `Extended` and `ExtendFailed`, and then either `Lost` or `Released`. If you release a lock after `Lost`, it still gets
-/// `Released`.
+/// `Released`. If you cancel or detach a lock, it gets no new events.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A quorum granted the lock.
@@ -107,7 +108,8 @@ pub enum AcquireFailure {
     /// Nodes refuse our commands permanently (credentials, permissions, a key of another type), and the remaining nodes are too
     /// few for a quorum. Waiting can't help, so the client reports this at once.
     Rejected,
-    /// Nodes could not be reached, did not answer, or do not vote at present, and the remaining nodes are too few for a quorum.
+    /// Nodes could not be reached, did not answer, are overloaded, or do not vote at present, and the remaining nodes are too few
+    /// for a quorum.
     Unreachable,
 }
 
@@ -141,7 +143,8 @@ pub struct ExtendFailed {
     pub missing: NodeSet,
     /// Nodes where another owner has the key.
     pub held_by_other: NodeSet,
-    /// Nodes that failed or did not answer.
+    /// Nodes that have no connection, have answered with an error, or have too few replicas. A connected node that is still
+    /// silent is in none of the three sets.
     pub failed: NodeSet,
     /// How many renewals have failed in a row, including this one. If the nodes answer with errors, the client tries again
     /// several times a second.
@@ -166,7 +169,8 @@ pub struct LeaseLost {
 pub enum LeaseLostCause {
     /// The caller's clock went back, so the client can't know how long the lease lasts. See [`Instant`].
     ClockWentBack,
-    /// The validity has ended, or will end within [`Timing::lost_notice`](crate::Timing::lost_notice).
+    /// The validity has ended, or will end within [`Timing::lost_notice`](crate::Timing::lost_notice). This is also the cause
+    /// after [`expire`](crate::CoreClient::expire).
     Expired,
     /// A renewal found that the nodes that still have the key are too few for a quorum. The key was deleted, or nodes have lost
     /// their data; another owner may have it on a few of them. The client reports this at once, because another client may get
@@ -268,7 +272,7 @@ pub enum NodeVerdict {
     NeverAsked,
     /// Our key was deleted.
     Released,
-    /// There was no answer yet, or an error.
+    /// There was no answer yet, or an error, or the node or its replicas have not confirmed the mark of a job.
     Unknown,
 }
 

@@ -41,8 +41,8 @@ const PENDING_WAITS: u8 = 2;
 /// The most commands that are sent as one: meanwhile the server does nothing else.
 const MOST_COALESCED: usize = 32;
 
-/// The most counters in one `ZADD` for a while after a `ZADD` has raised only some of its counters. Each lock in such a `ZADD`
-/// needs two more round trips with a script. A lower limit would leave many more commands unanswered, and so less capacity for
+/// If a `ZADD` raises only some of its counters, each of its locks needs two more round trips with a script. So for a while, a
+/// `ZADD` then has at most this many counters. A lower limit would leave many more commands unanswered, and so less capacity for
 /// rounds.
 const FEW_COUNTERS: usize = 4;
 
@@ -205,7 +205,8 @@ impl CoreClient {
         self.locks.cx.nodes.warning(&self.config, node)
     }
 
-    /// The error of the server, if the node answered its last renewal or release with one.
+    /// The error of the server, if the node answered its last renewal or release with one. A renewal that has reached too few
+    /// replicas counts as an error.
     #[must_use]
     pub fn last_error(&self, node: NodeId) -> Option<&ServerError> {
         self.locks.cx.nodes.last_error(node)

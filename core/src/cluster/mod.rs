@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
     pub(crate) primaries: NodeSet,
     /// The ids of all nodes in the map that the client uses.
     pub(crate) ids: BTreeSet<Vec<u8>>,
-    /// Nodes that have answered `CLUSTERDOWN` or no usable map since their last usable one.
+    /// Nodes that have answered `CLUSTERDOWN`, a redirect that leads nowhere, or no usable map since their last usable one.
     pub(crate) in_trouble: NodeSet,
     /// Nodes whose last map was not usable. `CLUSTERDOWN` does not count here: after an outage, the client asks only one node.
     pub(crate) without_map: NodeSet,

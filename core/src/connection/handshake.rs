@@ -327,9 +327,9 @@ const NO_CLIENT: &[u8] = b"9223372036854775807";
 /// The digest of a script that does not exist.
 const NO_SCRIPT: &[u8] = b"0000000000000000000000000000000000000000";
 
-/// Whether the server refused `HELLO 3` because it does not know the command, and not because of our credentials. Before a login,
-/// Valkey answers `NOAUTH` to any command that it does not know. If credentials came with `HELLO`, the answer can't mean anything
-/// else.
+/// Whether the server refused `HELLO 3` because it lacks or forbids the command or RESP3, and not because of our credentials.
+/// Before a login, Valkey answers `NOAUTH` to any command that it does not know. If credentials came with `HELLO`, the answer
+/// can't mean anything else.
 fn speaks_resp2_only(error: &ServerError, config: &NodeConfig) -> bool {
     let text = error.message();
     if text.starts_with("NOAUTH") && config.credentials.is_some() {

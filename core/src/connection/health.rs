@@ -29,9 +29,9 @@ const LAST_CHANCE: Duration = Duration::from_millis(100);
 /// The time between two `PING`s to a silent server that [needs them](crate::commands::ServerInfo::needs_nudges).
 const NUDGE_AFTER: Duration = Duration::from_millis(100);
 
-/// How many silent handshakes in a row a probe may end. During a failover, a proxy may send more than one connection to the dead
-/// server. The limit is for servers that answer the probe at once and the handshake slowly, for example because they check the
-/// password elsewhere.
+/// How many times in a row the client may end a silent handshake because the server has answered a probe. During a failover, a
+/// proxy may send more than one connection to the dead server. The limit is for servers that answer the probe at once and the
+/// handshake slowly, for example because they check the password elsewhere.
 const HANDSHAKE_PROBES: u8 = 2;
 
 /// Why the client ends a connection after a probe.

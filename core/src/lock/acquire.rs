@@ -721,7 +721,7 @@ impl Acquisition {
         Next::Granted(validity)
     }
 
-    /// The round has won, but the lock is granted only at `at`.
+    /// The round has won, but the lock is granted only at `at`. A single try fails instead.
     fn wait_for_former_holder(&mut self, cx: &mut Context, mut round: Round, at: Instant) -> Next {
         if self.request.wait == Wait::Try {
             self.release_round(cx, &round, false);
@@ -786,8 +786,8 @@ impl Acquisition {
         round.expire();
         self.release_round(cx, &round, false);
         // Choose the round that the error describes. Normally it is this one, with silent nodes counted as failed. If it is
-        // younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is none and
-        // this round `was_short`, use this one without counting silent nodes as failed.
+        // younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is no
+        // previous round and this one `was_short`, use this one, but do not count its silent nodes as failed.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);

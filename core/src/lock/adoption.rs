@@ -26,8 +26,8 @@ pub(super) struct Adoption {
 }
 
 impl Adoption {
-    /// Whether the client must give up after this round: the detached lock is gone on too many nodes, one lease has passed since
-    /// our request, or the client has none of the nodes.
+    /// Whether the client must give up after this contended round: the detached lock is gone on too many nodes, one lease has
+    /// passed since our request, or the client has none of the nodes.
     pub(super) fn has_no_chance(self, cx: &Context, history: &History, round: &Round) -> bool {
         let gone = history.refusers(round, |it| it.problem == Problem::NothingToAdopt);
         !round.group.suffices_without(gone)

@@ -39,7 +39,8 @@ const LONGEST_SPREAD_US: u64 = 4_000;
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
     pub(crate) now: Instant,
-    /// The highest time before the caller's clock last went back. Leases that were requested before this time do not count.
+    /// The time that the caller's clock had reached when it last went back. A round that started at this time or earlier can't
+    /// win.
     pub(crate) clock_went_back: Option<Instant>,
     pub(crate) nodes: Nodes,
     pub(crate) topology: Topology,

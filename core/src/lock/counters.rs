@@ -46,8 +46,9 @@ impl Counters {
     }
 
     /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
-    /// counter instead. That happens only to a counter that is far ahead of the clocks: if the token of the `pending` round
-    /// already exceeds its `high_counter` or, without such a counter, if we have lowered our token since the last pause.
+    /// counter instead. It ignores only a counter that is far ahead of the clocks, and only in two cases. Either the token of the
+    /// `pending` round already exceeds the `high_counter`. Or there is no such round or no `high_counter`, and we have lowered
+    /// our token since the last pause.
     pub(super) fn follow(
         &mut self,
         cx: &Context,
@@ -103,8 +104,8 @@ impl Counters {
 
     /// The counter that the next token must exceed when counters are far ahead of the clocks. `None` unless at least two nodes
     /// have such counters, and no quorum is possible without these nodes. The token must exceed enough counters for a quorum
-    /// (`must_exceed`). A counter that is more than [`longest_lead`] above that may come from one faulty node, so this ignores
-    /// it.
+    /// (`must_exceed`). This function ignores a counter that is more than [`longest_lead`] above `must_exceed`, because it may
+    /// come from one faulty node.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);

@@ -17,7 +17,7 @@ use crate::nodes::id::NodeSet;
 use crate::owner::Owner;
 
 /// The order in which waiters of several clients get a lock. All clients must use the same order, because clients without a queue
-/// overtake those with one. And a client with a queue may never let them in, if its own tasks want the key without a break.
+/// overtake those with one. And a client with a queue may starve the clients without one, if its own tasks always want the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Fairness {
     /// The first client to ask for a free lock gets it. A client serves its own waiters for the same keys in order, unless it is

@@ -10,9 +10,9 @@ use crate::time::{Instant, Ttl};
 use crate::wire::command::{Claim, Instruction};
 use crate::wire::reply::{AcquireReply, ReleaseReply};
 
-/// The shortest lease of a mark, even if it is sent just before its end. If three quarters of the `span` of `finish` are less,
-/// that is the minimum. Other clients that wait for the job check for the mark only once a second, or twice per `span`. If they
-/// miss it, they run the job again.
+/// The shortest lease of a mark, even if it is sent just before its end. For a short `span` of `finish`, the shortest lease is
+/// three quarters of that span. Other clients that wait for the job check for the mark only once a second, or twice per `span`.
+/// If they miss it, they run the job again.
 const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// If too few nodes confirm a mark, the caller can check for it with `inspect`. That may take this long.

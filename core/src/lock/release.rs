@@ -24,7 +24,8 @@ use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// How long after the end of the lease a release still waits for a node that can't be reached. By then our key has expired there,
-/// unless the node executes the acquire very late. Even that key expires after one lease.
+/// unless the node executes the acquire very late. Even that key expires after one lease. At that time, the client also stops sending
+/// the mark of a job.
 const GIVE_UP_AFTER: Duration = Duration::from_mins(1);
 
 /// How long the caller of `finish` waits for the nodes at most, unless `release_timeout` is longer.
@@ -317,7 +318,7 @@ impl PendingRelease {
         has_deadline && is_over && !self.confirmed.contains(node) && self.next_owner.is_none()
     }
 
-    /// When a key ends that a node has set at the deadline of the acquire.
+    /// When our key expires if a node sets it at the deadline of the acquire.
     fn latest_end(&self) -> Instant {
         self.keys_end + self.window.until.duration_since(self.window.from)
     }
@@ -396,9 +397,9 @@ impl PendingRelease {
         Some(verdict)
     }
 
-    /// If no caller waits and fewer than a quorum of nodes still need the release, stops repeating it on nodes that have not
-    /// granted the lock. `Closed` will report these nodes as `unconfirmed`, because they may still have our key. It also reports
-    /// the nodes that were left out of a mark.
+    /// Call this only while many releases are pending. If no caller waits and fewer than a quorum of nodes still need the
+    /// release, stops repeating it on nodes that have not granted the lock. `Closed` will report these nodes as `unconfirmed`,
+    /// because they may still have our key. It also reports the nodes that were left out of a mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {

@@ -42,7 +42,7 @@ const DURING_SPLIT_VOTE: u32 = 100;
 /// This is also the limit for the long pause.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
-/// Messages may start this many rounds of a waiter for several keys without a pause between them.
+/// A waiter for several keys may have this many rounds before it must pause after a message.
 const ROUNDS_WITHOUT_PAUSE: u32 = 8;
 
 /// A waiter in a fair queue is out of time if this many rounds no longer fit before its deadline. It needs more time than other

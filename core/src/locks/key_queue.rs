@@ -40,7 +40,7 @@ pub(super) struct KeyQueue {
     pub(super) has_rivals: bool,
     /// When this client has had the key for long enough. It is set only if the client has rivals.
     pub(super) turn_ends: Option<Instant>,
-    /// When the head start ends that this client gives the others after its turn.
+    /// After its turn, this client gives the others a head start until this time.
     pub(super) yields_until: Instant,
     /// What the last lock at the front has learned about other clients.
     pub(super) contention: Contention,

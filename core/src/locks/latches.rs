@@ -24,7 +24,7 @@ pub(super) struct Latches {
 }
 
 impl Latches {
-    /// A key of this lock whose latch another lock has, and that other lock.
+    /// If another lock has the latch of a key that this lock wants, returns that key and the other lock.
     pub(super) fn blocker(&self, locks: &Table, id: Id) -> Option<(&Bytes, &Id)> {
         let keys = locks.get(id).keys()?.iter();
         keys.filter_map(|key| self.taken.get_key_value(key))

@@ -175,12 +175,12 @@ impl Locks {
         Ok(LockId(id))
     }
 
-    /// Renews the lease, which then lasts for `ttl` from now. `Extended` or `ExtendFailed` follows. Automatic renewals use the
-    /// new length from now on. A lease is never shortened.
+    /// Renews the lease, which then lasts for `ttl` from now. `Extended` or `ExtendFailed` follows, unless the lock is lost or
+    /// ends first. Automatic renewals use the new length from now on. A lease is never shortened.
     ///
     /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. So it does no harm
-    /// to call this more often than the nodes answer. Returns how many results of earlier renewals you will poll before that of
-    /// this call.
+    /// to call this more often than the nodes answer. Returns the number of `Extended` and `ExtendFailed` events of this lock
+    /// that come before the result of this call.
     ///
     /// # Errors
     /// The lock is not held, or no lease can have this length.
@@ -317,9 +317,9 @@ impl Locks {
         self.end(lock.0, false, None);
     }
 
-    /// Closes the client. Acquisitions fail with `Closed`, and held locks are released. [`Event::Closed`] follows when every node
-    /// has confirmed every release, or at `deadline`. Even if that has passed, the caller can first poll the releases. Only the
-    /// first call counts.
+    /// Closes the client. Acquisitions fail with `Closed`, and held locks are released. [`Event::Closed`] follows when no release
+    /// is pending any more, or at `deadline`. Even if that has passed, the caller can first poll the releases. Only the first
+    /// call counts.
     pub fn close(&mut self, now: Instant, deadline: Instant) {
         self.advance(now);
         if self.closing != Closing::No {

@@ -171,7 +171,8 @@ impl Table {
         })?
     }
 
-    /// Renews all leases soon, because a node may have lost their keys. A renewal repairs the node, or shows that the lock is lost.
+    /// Moves all planned renewals forward, because a node may have lost the keys. A renewal repairs the node, or shows that the
+    /// lock is lost.
     pub(super) fn renew_all(&mut self, now: Instant) {
         let mut at = now;
         for id in self.entries.ids() {

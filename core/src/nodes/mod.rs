@@ -554,7 +554,7 @@ impl Nodes {
     }
 
     /// The nodes whose clocks differ by more than `most` from the median of all clocks, and by how much. Returns each node only
-    /// once for each incarnation of its server.
+    /// once for each incarnation of its server, unless other clocks have cleared it since.
     fn take_skewed(&mut self, most: Duration) -> Vec<(NodeId, Duration)> {
         let connected = self.connected;
         let mut clocks: Vec<_> = connected

@@ -14,7 +14,7 @@ use crate::time::{Drift, Instant, Ttl};
 /// [`Config::max_ttl`](crate::Config::max_ttl).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum RestartCheck {
-    /// Does not notice them. For tests, and if two holders at a time do no harm.
+    /// Does not notice them, and lets nodes with wrong clocks vote. For tests, and if two holders at a time do no harm.
     Off,
     /// A key on each node names the incarnation of its server, and every acquisition checks this key. This notices restarts,
     /// `FLUSHALL` and the promotion of a replica. An administrator should arm each node once. A node that was never armed does

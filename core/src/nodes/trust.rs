@@ -249,7 +249,7 @@ impl Nodes {
         self.quarantine(node, term);
     }
 
-    /// Keeps a node from voting for this term, or for longer if it is already in quarantine.
+    /// Keeps a node from voting for this term, or for longer if it is already in quarantine. An excluded node stays excluded.
     fn quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
         let term = match self.trust(node) {
             Some(Trust::Quarantined(known)) if known.until >= term.until => *known,

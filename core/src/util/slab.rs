@@ -98,7 +98,7 @@ impl<T> Slab<T> {
         id
     }
 
-    /// The index of an entry; `None` if it was removed. All other methods find their entry through this one.
+    /// The index of an entry; `None` if it was removed. All methods that take an `Id` find their entry through this one.
     fn find(&self, id: Id) -> Option<usize> {
         let entry = self.entries.get(id.index())?;
         (entry.generation == id.generation && entry.value.is_some()).then_some(id.index())

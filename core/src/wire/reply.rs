@@ -47,6 +47,7 @@ pub enum AcquireReply {
     /// The node has granted the lock.
     Granted,
     /// Another owner has the key, for this long at most. `None` if the key never expires or the node does not say.
+    /// In an adoption, `None` also means that there is no key.
     HeldByOther(Option<Duration>),
     /// The node is not armed for this incarnation of its server.
     NotArmed,

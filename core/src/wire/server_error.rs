@@ -24,7 +24,8 @@ pub struct ServerError {
 /// What an error means for the vote of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// The node does not vote now, but may later: it is loading, running a long script, read-only or full.
+    /// The node does not vote now, but may later: it is loading, running a long script, read-only or full. An unknown error also
+    /// has this kind.
     Transient,
     /// The node refuses until an operator changes the server or the client: credentials, permissions, a key of another type, an
     /// unknown command.
