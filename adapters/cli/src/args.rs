@@ -265,8 +265,8 @@ fn without_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Adds a tip to `error` for each environment variable that has caused it. To find them, this parses `line` again without one
-/// variable after the other. A variable is a cause if the error then changes its kind, names fewer options, or goes away.
+/// Adds a tip to `error` for each environment variable that has caused it. To find them, this leaves out one variable at a time,
+/// and parses `line` again. A variable is a cause if the error then changes its kind, names fewer options, or goes away.
 fn name_variables(
     mut error: clap::Error,
     mut command: clap::Command,
@@ -327,7 +327,8 @@ pub(crate) enum Action {
     /// in ms) and QUORLOCK_TOKEN. This fencing token is a number that rises each time KEY is locked. Send it with every write, so
     /// that the storage can refuse a token below the highest one that it has seen. With several keys, QUORLOCK_KEYS and
     /// QUORLOCK_TOKENS have a line for each key (KEY and KEY=TOKEN), and replace QUORLOCK_KEY, QUORLOCK_OWNER and QUORLOCK_TOKEN.
-    /// CMD does not get QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords.
+    /// CMD does not get QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords. Nor does it get
+    /// QUORLOCK_PASSWORD_FILE and QUORLOCK_USER.
     ///
     /// quorlock passes signals on to CMD. If the lock can't be renewed, quorlock ends CMD, and all processes that CMD has started,
     /// before another client can get the lock. That works even if quorlock itself is killed or suspended. It can't end processes of
@@ -603,7 +604,7 @@ pub(crate) struct RunArgs {
     #[arg(long, short = 'E', value_name = "N")]
     pub(crate) conflict_exit_code: Option<u8>,
 
-    /// Print only errors, a lost lock, and waits for a quarantine or for background processes.
+    /// Print only errors, urgent warnings, a lost lock, and waits for a quarantine or for background processes.
     #[arg(long, short)]
     pub(crate) quiet: bool,
 
@@ -636,8 +637,9 @@ pub(crate) struct RunArgs {
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
-    /// The time between SIGTERM and SIGKILL if the lock is lost, or if a signal has killed CMD but not its children. If the lock can't be
-    /// renewed, it is at most a fifth of --ttl, so that CMD runs for as long as is safe. With 0, there is only SIGKILL.
+    /// The time between SIGTERM and SIGKILL. It applies if the lock is lost, or if a signal has killed CMD but not its children. If
+    /// the lock can't be renewed, this time is at most a fifth of --ttl, so that CMD runs for as long as is safe. With 0, there is
+    /// only SIGKILL.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration, help_heading = "Processes")]
     pub(crate) kill_after: Duration,
 

@@ -23,7 +23,7 @@ use crate::report::{Fields, Line, millis};
 /// Asks all nodes. Returns the results and the exit status.
 ///
 /// # Errors
-/// There are no nodes, or a URL or a file is not valid.
+/// There are no nodes, `--cluster` is set, or a URL or a file is not valid.
 pub(crate) fn arm(args: &ArmArgs) -> Result<(Vec<Line>, Exit), Failed> {
     if args.nodes.cluster {
         return Err(Failed::usage(ConfigError::ClusterStrict));

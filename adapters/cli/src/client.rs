@@ -107,7 +107,7 @@ pub(crate) fn builder(
 /// Starts the client.
 ///
 /// # Errors
-/// The configuration is not valid, or the system gives no random numbers.
+/// The configuration is not valid, the client's runtime can't be started, or the system gives no random numbers.
 pub(crate) fn start(builder: Builder) -> Result<Client, Failed> {
     builder.build().map_err(|error| {
         let exit = match error {
@@ -132,7 +132,7 @@ impl Clients {
     /// Starts the clients of a `quorlock run`, and reports changes of their nodes.
     ///
     /// # Errors
-    /// The configuration is not valid.
+    /// See [`builder`] and [`start`].
     pub(crate) fn start(
         args: &RunArgs,
         secrets: &Secrets,

@@ -38,7 +38,7 @@ impl Exit {
     pub(crate) const SYSTEM: Self = Self::new(71);
     /// The lock was lost before the command ended, or too few nodes know that the job is done (`EX_IOERR`).
     pub(crate) const LOST: Self = Self::new(74);
-    /// Another client held the lock for too long, or a node is in quarantine (`EX_TEMPFAIL`).
+    /// The lock was not free in time, or `quorlock arm` has found a node in quarantine (`EX_TEMPFAIL`).
     pub(crate) const NOT_YET: Self = Self::new(75);
 
     pub(crate) const fn new(status: u8) -> Self {

@@ -114,8 +114,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
     })
 }
 
-/// Shards may share servers, and then each of them finds the same key. A shard that shares only some of them takes the key of a
-/// holder for one that blocks the lock.
+/// Shards may share servers, and then each of them finds the same key. If a shard has only some of the servers of another shard,
+/// the locks of that other shard may look blocked. This leaves out such lines, and lines that are there twice.
 fn lines(found: Vec<(Bytes, Holding, Holder)>) -> Vec<Line> {
     let owned: BTreeSet<Bytes> = found
         .iter()

@@ -35,7 +35,7 @@ impl NodeGroup {
     /// The groups that vote on these keys, in the order of their first keys.
     ///
     /// # Errors
-    /// There are no nodes, a shard is not valid, or a key selects no shard.
+    /// A key selects no shard, or [`all`](Self::all) fails.
     pub(crate) fn of_keys(args: &NodeArgs, keys: &Keys) -> Result<Vec<Self>, Failed> {
         let mut groups = Self::all(args)?;
         let shards: Vec<String> = groups.iter().filter_map(|it| it.shard.clone()).collect();
@@ -151,7 +151,7 @@ impl Secrets {
     /// Reads the files. They may be pipes, so this may block: call it only once, and before any clock starts.
     ///
     /// # Errors
-    /// A file can't be read, or is not valid.
+    /// A file can't be read, or a file or the server name is not valid.
     pub(crate) fn read(args: &NodeArgs) -> Result<Self, Failed> {
         let open = |path| PasswordFile::open(path, args.user.clone());
         Ok(Self {
@@ -215,7 +215,7 @@ fn read_password(path: &Path) -> io::Result<String> {
 /// The TLS settings of the command line.
 ///
 /// # Errors
-/// A file can't be read, or has no valid certificate or key.
+/// A file can't be read, or has no valid certificate or key. Or the server name is not valid.
 fn tls(args: &NodeArgs) -> Result<Tls, Failed> {
     let failed = |files: &dyn Display, error| {
         if let TlsError::File(..) | TlsError::TextForFile = error {

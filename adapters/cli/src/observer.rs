@@ -101,7 +101,7 @@ impl Observer {
     /// Starts a client. With [`Fencing::On`], it uses only the nodes where this user may raise the token counters.
     ///
     /// # Errors
-    /// The configuration is not valid.
+    /// See [`builder`] and [`start`].
     pub(crate) fn start(
         args: &AskArgs,
         secrets: &Secrets,

@@ -215,8 +215,9 @@ async fn session(
     }
 }
 
-/// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so this may take only a
-/// sixteenth of `--wait` (but at least 250 ms), of a ticket's lease, and of the time that a job's mark lasts.
+/// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so the seeds get little
+/// time: a sixteenth of `--wait`, but between 250 ms and a second. They never get more than a sixteenth of a ticket's lease, or of
+/// the time that a job's mark lasts.
 async fn check_seeds(
     args: &RunArgs,
     secrets: &Secrets,

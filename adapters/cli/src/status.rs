@@ -25,7 +25,8 @@ const CUT_OFF: &str =
 /// Asks all nodes. With `unlock`, it takes the lock away from its holder first. Returns the lines and the exit status.
 ///
 /// # Errors
-/// There are no nodes, the configuration is not valid, or the URLs lead to different clusters.
+/// There are no nodes, the configuration or the key is not valid, or the URLs lead to different clusters. Or there are several
+/// shards and no key.
 pub(crate) fn status(
     args: &AskArgs,
     key: Option<Bytes>,

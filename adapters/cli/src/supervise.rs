@@ -95,7 +95,7 @@ impl Supervisor {
     /// unless the keeper has begun to end the processes.
     ///
     /// # Errors
-    /// The command can't be started, or the keeper was killed.
+    /// The command can't be started, or the keeper has failed or was killed.
     pub(crate) async fn run(
         &mut self,
         args: &RunArgs,

@@ -23,8 +23,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// The longest wait for the name of a holder, whatever `--wait` says.
 const NAME_LIMIT: Duration = Duration::from_secs(2);
 
-/// `watch` misses changes while it waits for the name of a holder. So if no node has answered, it asks for no names for this many
-/// times as long as it has waited. At most one second of that wait counts.
+/// `watch` misses changes while it waits for the name of a holder. So if no node has answered, it stops asking for names for a
+/// while. That pause is the time of the wait, multiplied by this number. At most one second of the wait counts.
 const NAME_BACKOFF: u32 = 8;
 
 /// The assumed width of a terminal that does not report one.

@@ -144,8 +144,8 @@ impl Client {
     /// node.
     ///
     /// If a key is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the holder.
-    /// That also undoes a repair by the former holder. A client that is farther away can be misjudged. So can a client that gets
-    /// the lock while the nodes are read, if some of them do not answer.
+    /// That also undoes a repair by the former holder. In two cases, this may delete or keep the wrong key. The commands of another
+    /// client take longer than 200 ms. Or another client gets the lock while this reads the nodes, and some of them do not answer.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.

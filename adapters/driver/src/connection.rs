@@ -31,7 +31,7 @@ const FORGOTTEN: u64 = 8;
 /// If this many bytes wait to be written, the connection takes no more from the core.
 const OUTPUT_FULL: usize = 64 * 1024;
 
-/// The pause after a request for new credentials has failed. No two requests are closer than `first`.
+/// The pause after a request for new credentials has failed. A connection always waits at least for `first`.
 const LOGIN_PAUSE: Backoff = Backoff {
     first: Duration::from_millis(200),
     longest: Duration::from_secs(2),

@@ -75,7 +75,8 @@ pub enum AcquireError {
     /// The client was closed, or its runtime was dropped.
     #[error("the client is closed")]
     Closed,
-    /// Other owners hold the lock on some nodes, and the remaining nodes are too few for a quorum.
+    /// Other owners hold the lock or are ahead in its queue on some nodes, and the remaining nodes are too few for a quorum. This
+    /// is also the error for a [`Ticket`](crate::Ticket) that was used, or whose lease has ended.
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key

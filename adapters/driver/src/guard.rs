@@ -455,7 +455,7 @@ pub struct Release {
     /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, they have lost it, or
     /// [`close`](crate::Client::close) has released it. So another client may have had the lock during your work.
     pub lost: Option<Lost>,
-    /// The error replies of servers, by the name of the node. The client sends the release to these nodes again.
+    /// The error replies of servers, by the name of the node. After a temporary error, the client may send the release again.
     pub errors: Vec<(String, ServerError)>,
     report: ReleaseReport,
     names: AllNames,

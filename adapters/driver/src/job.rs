@@ -57,7 +57,7 @@ pub enum JobRun<T, E> {
 #[derive(Debug)]
 pub struct Term {
     /// A number that rises with each leader. Send it with each write, so that a database can refuse the writes of a former
-    /// leader.
+    /// leader. `None` with [`Fencing::Off`](crate::Fencing).
     pub token: Option<FencingToken>,
     /// Ready when another host may lead. The work is dropped at that time; use this for other tasks that belong to it.
     pub lost: LostFuture,
@@ -435,8 +435,8 @@ impl Job {
     }
 
     /// Reads the mark from the nodes. If only some nodes have it, that read waits for the slowest node, which may be frozen. So
-    /// this starts further reads meanwhile. It uses a later read only if that shows that the job is done, because marks may have
-    /// expired before it.
+    /// this starts further reads meanwhile. A later read counts only if it shows that the job is done. Any other result
+    /// proves nothing, because marks may have expired since the first read.
     async fn look_for_mark(&self) -> Option<LockStatus> {
         let runtime = self.runtime();
         // both are boxed, to keep the future of a job small

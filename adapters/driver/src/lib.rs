@@ -18,7 +18,7 @@
 //!   both can block briefly: see [`Guard`]. Neither leaves a key on a node that can be reached, unless the client's runtime
 //!   was dropped before.
 //! - [`Guard::lost`] is ready before the validity of the lock ends, even if the network, the servers or the client's task
-//!   stand still.
+//!   stand still. But with tokio, nothing must block the thread of the client's runtime: see [`LostFuture`].
 //! - Every future ends, even if its runtime is dropped.
 
 mod address;

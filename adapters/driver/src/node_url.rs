@@ -286,7 +286,7 @@ pub enum UrlFault {
     /// This kind of URL has no such query parameter.
     #[error("unknown parameter `{}`", .0.escape_debug())]
     Parameter(String),
-    /// The text after `pass=` contains a `&` that does not begin a parameter.
+    /// The text after `pass=` or `sentinel_password=` contains a `&` that does not begin a parameter.
     #[error("write `&` in a password as %26")]
     PasswordAmpersand,
     /// The path of the socket is not absolute, as in `unix://a/b`.

@@ -121,7 +121,7 @@ pub(crate) fn name_of(all: &AllNames, node: NodeId) -> &str {
 /// Too few nodes vote to grant a lock; see [`Client::ready`](crate::Client::ready).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct NotReady {
-    /// The number of votes that a lock needs.
+    /// How many nodes must vote. In a cluster, that is all known nodes, and one more if the primary of a hash slot is unknown.
     pub needed: usize,
     /// All nodes, with the reasons why some do not vote.
     pub nodes: Vec<NodeStatus>,

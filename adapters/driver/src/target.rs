@@ -33,11 +33,11 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// When fewer than half of the sentinels have named a primary, the client waits this long for the others.
 const LONG_GRACE: Duration = Duration::from_secs(1);
 
-/// When half of the sentinels have named a primary, the client waits this long for the others.
+/// When at least half of the sentinels have named a primary, the client waits this long for the others.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// When a majority has named the same primary, the client waits only this long. A failover that an operator has ordered may be
-/// known to a single sentinel at first.
+/// When a majority has named a primary and all these answers agree, the client waits only this long. It still waits, because at
+/// first only one sentinel may know of a failover that an operator has ordered.
 const SHORT_GRACE: Duration = Duration::from_millis(50);
 
 /// The shortest time between two attempts to ask a sentinel.

@@ -160,9 +160,9 @@ impl AllOrNothing {
     ///
     /// Callers that may want the same locks need different seeds. Unless `wait` is [`Wait::Try`], a part counts as refused if it
     /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. The patience doubles
-    /// each time that a single try gets no answer. After the first refusal, the caller waits up to an eighth of it for a busy part, and
-    /// after the fourth up to all of it. With [`Wait::Try`], the acquisition has no such limit, and ends when one part is
-    /// refused or all are granted.
+    /// each time that a single try gets no answer. After the first refusal, the caller waits for a busy part for up to an eighth
+    /// of the patience. After the fourth refusal, it waits for up to the whole patience. With [`Wait::Try`], the acquisition has no
+    /// such limit, and ends when one part is refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         let mut locks = Self {

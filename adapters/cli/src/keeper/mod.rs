@@ -81,7 +81,7 @@ impl Keeper {
     /// Starts a keeper, which waits for its first order. This must run in tokio's event loop.
     ///
     /// # Errors
-    /// The system has no process or file descriptor left, or the keeper could not find the processes of the command.
+    /// The system has no process or file descriptor left, or /proc does not show the processes of this PID namespace.
     pub(crate) fn start() -> io::Result<Self> {
         tree::check_proc()?;
         #[cfg(target_os = "linux")]
@@ -100,7 +100,7 @@ impl Keeper {
             command.arg(job.to_string());
         }
         // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper is in its
-        // group or in another session. So the keeper stays until it has started the command.
+        // group or in another session. So the keeper stays in the job until it has started the command.
         if job.is_none() || job != tree::own_session() {
             command.process_group(0);
         }

@@ -59,7 +59,7 @@ impl ProcessTree {
     /// In a terminal, the command joins the shell's job. Only there can it read from the terminal and get Ctrl-C and Ctrl-Z.
     ///
     /// # Errors
-    /// The system has no process or file descriptor left.
+    /// The system has no process or file descriptor left, or the arguments and variables of the command are too long.
     pub(super) fn start(job: &Assignment, terminal_job: Option<Pid>) -> io::Result<Self> {
         let (starter, its) = UnixStream::pair()?;
         let mut command = helper(STARTER, "lock-starter")?;
@@ -281,6 +281,7 @@ fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<R
 }
 
 /// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.
+/// Returns a process that belongs to another user and can't be killed.
 pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
     // killing whole groups takes one call for each
     signal_groups(&all, shared, Signal::KILL);
@@ -293,8 +294,8 @@ pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
     unkillable
 }
 
-/// Kills the children of a process, the newest first. A keeper that does not run collects zombies. A [`walk`] through all of them
-/// takes so long that a short process has started the next one before it is killed.
+/// Kills the children of a process, the newest first. If the keeper is stopped, its dead children pile up as zombies. A [`walk`]
+/// through all of them takes so long that a short process has started the next one before it is killed.
 pub(super) fn kill_children(of: Pid) {
     for pid in children(of).into_iter().rev() {
         let _ = kill_process(pid, Signal::KILL);
@@ -404,7 +405,7 @@ fn group_of_parent() -> Option<Pid> {
     group_of(getppid()?)
 }
 
-/// Whether a signal has stopped a process. `None` without /proc.
+/// Whether a signal has stopped a process. `None` without /proc, or if the process is gone.
 pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
     Some(stat(pid)?.starts_with('T'))
 }
