@@ -295,7 +295,7 @@ impl Nodes {
                 .and_then(|it| it.incarnation),
             max_ttl: config.max_ttl,
             not_after,
-            sharded: config.cluster.is_some() || info.is_some_and(|info| info.in_cluster),
+            in_cluster: config.cluster.is_some() || info.is_some_and(|info| info.in_cluster),
         }
     }
 

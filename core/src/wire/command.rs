@@ -170,7 +170,7 @@ pub struct NodeOptions {
     pub(crate) not_after: Option<u64>,
     /// The server belongs to a cluster. Use the channels of the hash slot (`SSUBSCRIBE`), which only exist on the nodes with this
     /// slot, and the counters of the hash slot.
-    pub(crate) sharded: bool,
+    pub(crate) in_cluster: bool,
 }
 
 impl Instruction {
@@ -267,7 +267,7 @@ impl Command {
         let (key, count, sharded) = (
             self.keys.first(),
             self.keys.len(),
-            usize::from(node.sharded),
+            usize::from(node.in_cluster),
         );
         match &self.instruction {
             Instruction::Acquire(claim) | Instruction::Repair(claim) => {
@@ -320,7 +320,7 @@ impl Command {
                 encode::command(out, &command);
             }
             Instruction::Subscribe | Instruction::Unsubscribe => {
-                let name: &[u8] = match (&self.instruction, node.sharded) {
+                let name: &[u8] = match (&self.instruction, node.in_cluster) {
                     (Instruction::Subscribe, false) => b"SUBSCRIBE",
                     (Instruction::Subscribe, true) => b"SSUBSCRIBE",
                     (_, false) => b"UNSUBSCRIBE",
@@ -343,7 +343,7 @@ impl Command {
         ];
         let optional_keys = optional_keys.into_iter().filter(|is_there| *is_there);
         let own_arguments = match (&self.instruction, claim.queue) {
-            (Instruction::HandOver { .. }, _) => 3 + usize::from(node.sharded),
+            (Instruction::HandOver { .. }, _) => 3 + usize::from(node.in_cluster),
             (_, Some(_)) => 2,
             (_, None) => 0,
         };
@@ -356,7 +356,7 @@ impl Command {
             encode_name(out, key, QUEUE);
         }
         if claim.token.is_some() {
-            encode_counters(out, key, node.sharded);
+            encode_counters(out, key, node.in_cluster);
         }
         encode::bulk(out, &claim.owner.text());
         encode::bulk_integer(out, i64::from(claim.ttl.as_millis()));
@@ -394,7 +394,7 @@ impl Command {
         for key in self.keys.iter() {
             encode_name(out, key, CHANNEL);
         }
-        if node.sharded {
+        if node.in_cluster {
             encode::bulk(out, b"sharded");
         }
     }
@@ -411,7 +411,7 @@ impl Command {
 impl NodeOptions {
     /// Whether one call may release several locks. A cluster refuses a call whose keys are in different hash slots.
     pub(crate) fn takes_several_releases(&self) -> bool {
-        !self.sharded
+        !self.in_cluster
     }
 
     /// Appends the expected value of the armed key; empty if it does not matter.
