@@ -548,20 +548,23 @@ impl Lease {
             self.ask_to_renew(cx, node.into(), true);
             return;
         }
-        let reply = answer.as_ref().ok().copied();
+        // A renewal can overtake a repair that was sent again after `NOSCRIPT`. Count that as a failure, so that the client asks
+        // this node again.
+        let is_early = *answer == Ok(ExtendReply::Missing) && upkeep.sent_eval.contains(node);
+        let reply = answer.as_ref().ok().copied().filter(|_| !is_early);
         let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));
-        match answer {
+        match reply {
             // even if too few replicas have the renewal, this node has our key
-            Ok(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
+            Some(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
                 self.may_hold.insert(node);
                 upkeep.missing.remove(node);
                 upkeep.returned.remove(node);
                 self.confirmed.insert(node);
             }
-            Ok(ExtendReply::HeldByOther(_) | ExtendReply::Missing) => {
+            Some(ExtendReply::HeldByOther(_) | ExtendReply::Missing) => {
                 upkeep.missing.insert(node);
             }
-            Err(_) => {}
+            None => {}
         }
         renewal.count(node, reply);
         // the node may have renewed the lease as late as now
@@ -750,6 +753,8 @@ impl Lease {
                     self.may_hold.remove(node);
                 }
             }
+            // the node may still lack our key, so `on_voter_back` must renew early
+            Err(CommandError::ConnectionLost) => _ = self.confirmed.remove(node),
             Ok(_) | Err(_) => {}
         }
         self.note_keys_end(cx);

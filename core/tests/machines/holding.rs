@@ -11,7 +11,7 @@ use quorlock_core::{
 
 use crate::support::wire::Wire;
 use crate::support::{
-    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, node, nodes,
+    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, node, nodes, run_to,
 };
 
 #[test]
@@ -1476,4 +1476,45 @@ fn many_locks_renew_within_an_eighth_of_their_validity_when_a_node_is_back() {
     world.ready(2);
     world.set.handle_timeout(at(VALIDITY / 8 + 1));
     assert_eq!(commands(&mut world).len(), 300);
+}
+
+/// A lock on three nodes, and the repair that node 2 has got after the first renewal.
+fn repairing() -> (World, Command) {
+    let mut world = World::new(3);
+    world.hold();
+    let renewal = world.first_renewal();
+    world.answer(0, &renewal, Said::Done);
+    world.answer(1, &renewal, Said::Done);
+    world.answer(2, &renewal, Said::Missing);
+    let repair = world.command(Operation::Repair);
+    (world, repair)
+}
+
+/// Node 0 is down, so the lock needs node 2. That node gets the text of the repair's script only after the next renewal.
+#[test]
+fn a_renewal_that_overtakes_a_repair_is_repeated() {
+    let (mut world, repair) = repairing();
+    world.down(0);
+    run_to(&mut world, 700);
+    let renewal = world.command(Operation::Extend);
+    world.answer(1, &renewal, Said::Done);
+    world.answer(2, &repair, failed("NOSCRIPT No matching script."));
+    let repair = world.command(Operation::Repair);
+    world.answer(2, &renewal, Said::Missing);
+    world.answer(2, &repair, Said::Done);
+    run_to(&mut world, 900);
+    let again = world.command(Operation::Extend);
+    assert_eq!(again.to, nodes(&[2]));
+    world.answer(2, &again, Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+}
+
+#[test]
+fn a_node_whose_repair_was_lost_gets_a_renewal_when_it_is_back() {
+    let (mut world, repair) = repairing();
+    world.answer(2, &repair, Said::ConnectionLost);
+    world.down(2);
+    world.ready(2);
+    world.set.handle_timeout(world.now);
+    world.command(Operation::Extend);
 }
