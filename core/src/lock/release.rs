@@ -255,7 +255,10 @@ impl PendingRelease {
             HandoverResult::KeyStays => _ = self.unsent.insert(node),
             HandoverResult::Unreplicated => {
                 if replies.0 == ReleaseReply::Released {
-                    self.in_doubt.insert(node);
+                    self.doubt(node);
+                } else if !self.in_doubt.contains(node) {
+                    // count the loss now, because the answer to the repeat may get lost
+                    self.count(node, replies.0);
                 }
                 self.pause(node, now);
             }
@@ -278,12 +281,12 @@ impl PendingRelease {
             return false;
         }
         if error.server().is_some_and(ServerError::is_unknown) {
-            self.in_doubt.insert(node);
+            self.doubt(node);
         }
         match error {
             CommandError::ConnectionLost => {
                 self.sent_eval.remove(node);
-                self.in_doubt.insert(node);
+                self.doubt(node);
                 self.unsent.insert(node);
             }
             CommandError::NotSent(_) => {
@@ -333,7 +336,7 @@ impl PendingRelease {
     ) {
         self.pending.remove(node);
         if error.is_unknown() {
-            self.in_doubt.insert(node);
+            self.doubt(node);
         }
         if let Some(next) = &mut self.next_owner {
             match error.kind() {
@@ -468,6 +471,13 @@ impl PendingRelease {
             next.retarget(nodes);
         }
         self.sent_eval = NodeSet::EMPTY;
+    }
+
+    /// Notes that a release may have deleted our key on this node, unless the node has said before that it lacks our key.
+    const fn doubt(&mut self, node: NodeId) {
+        if !self.missing.union(self.held_by_other).contains(node) {
+            self.in_doubt.insert(node);
+        }
     }
 
     /// Sends the release to this node again after a pause. That attempt may fall back to `EVAL` again.

@@ -602,6 +602,22 @@ fn a_node_that_has_refused_a_mark_is_not_confirmed_while_the_mark_lasts() {
     }
 }
 
+/// Another client has the lock on nodes 0 and 1. Node 0 has said so before the connection broke.
+#[test]
+fn a_lost_answer_to_a_repeated_mark_does_not_hide_a_loss() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    world.answer(0, &mark, both(held(TTL), held(TTL)));
+    world.answer(2, &mark, both(Said::Done, Said::Done));
+    world.run_to(100);
+    let again = world.command(Operation::HandOver);
+    world.answer(0, &again, Said::ConnectionLost);
+    world.down(0);
+    world.answer(1, &mark, both(held(TTL), held(TTL)));
+    assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
+}
+
 /// Each of these marks waits for a minute, and counts towards the limit of open releases.
 #[test]
 fn marks_for_a_node_that_is_down_leave_room_for_new_locks() {

@@ -726,3 +726,20 @@ fn a_queued_waiter_also_reports_the_missing_replicas() {
         assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
     }
 }
+
+#[test]
+fn a_lost_answer_to_a_mark_that_waits_for_replicas_does_not_hide_a_loss() {
+    let mut world = World::with(&replicated(1, Replication::new(1)));
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    let too_few = Said::TooFewReplicas { got: 0, wanted: 1 };
+    world.answer(0, &mark, both(Said::Missing, too_few));
+    world.run_to(100);
+    let lost = world.command(Operation::HandOver);
+    world.answer(0, &lost, Said::ConnectionLost);
+    world.down(0);
+    world.ready(0);
+    let again = world.command(Operation::HandOver);
+    world.answer(0, &again, both(Said::HeldByOther(None), Said::Done));
+    assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
+}
