@@ -388,7 +388,7 @@ impl Context {
             return;
         };
         match answer {
-            Ok(replies) => match release.on_handover(self.now, &mut self.nodes, node, replies) {
+            Ok(replies) => match release.on_handover(self.now, node, replies) {
                 HandoverResult::Executed => return self.on_release_answer(node, id, Ok(replies.0)),
                 HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
                 HandoverResult::Unreplicated => {}
@@ -418,7 +418,7 @@ impl Context {
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
-        let released = release.settle(self.now);
+        let released = release.settle(self.now, &mut self.nodes);
         if has_many_releases {
             release.give_up_on_minority(&mut self.nodes);
         }

@@ -107,13 +107,9 @@ impl NextOwner {
     /// A node has answered the handover. If the node already had a mark, `acquired` is `Granted` and `released` is `HeldByOther`.
     pub(super) fn on_handover(
         &mut self,
-        nodes: &mut Nodes,
         node: NodeId,
         (released, acquired): (ReleaseReply, AcquireReply),
     ) -> HandoverResult {
-        if acquired == AcquireReply::NotArmed {
-            self.note_missing_mark(nodes, node);
-        }
         match acquired {
             AcquireReply::Granted => {
                 self.unreplicated.remove(node);

@@ -242,14 +242,11 @@ impl PendingRelease {
     pub(super) fn on_handover(
         &mut self,
         now: Instant,
-        nodes: &mut Nodes,
         node: NodeId,
         replies: (ReleaseReply, AcquireReply),
     ) -> HandoverResult {
         let next = self.next_owner.as_mut();
-        let result = next.map_or(HandoverResult::Executed, |it| {
-            it.on_handover(nodes, node, replies)
-        });
+        let result = next.map_or(HandoverResult::Executed, |it| it.on_handover(node, replies));
         match result {
             HandoverResult::Executed => return result,
             HandoverResult::KeyStays => _ = self.unsent.insert(node),
@@ -390,8 +387,13 @@ impl PendingRelease {
     }
 
     /// Gives up on nodes that can't be reached, if it is time for that. Returns the verdict once, when it is certain or due.
-    pub(crate) fn settle(&mut self, now: Instant) -> Option<Released> {
+    pub(crate) fn settle(&mut self, now: Instant, nodes: &mut Nodes) -> Option<Released> {
         if self.keys_end + GIVE_UP_AFTER <= now {
+            if let Some(next) = &self.next_owner {
+                for node in self.unsent.union(self.retrying) {
+                    next.note_missing_mark(nodes, node);
+                }
+            }
             self.unsent = NodeSet::EMPTY;
             self.retrying = NodeSet::EMPTY;
         }

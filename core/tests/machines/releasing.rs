@@ -578,28 +578,38 @@ fn a_mark_pauses_after_the_second_noscript() {
 
 #[test]
 fn a_node_that_has_refused_a_mark_is_not_confirmed_while_the_mark_lasts() {
-    let refusals = [
-        failed("OOM command not allowed"),
-        both(Said::Missing, Said::NotArmed),
-    ];
-    for refusal in refusals {
-        for (close_at, unconfirmed) in [(59_000, nodes(&[0])), (61_000, nodes(&[]))] {
-            let mut world = World::new(3);
-            let lock = world.hold();
-            let mark = world.finish(lock);
-            world.answer(0, &mark, refusal.clone());
-            world.answer(1, &mark, both(Said::Done, Said::Done));
-            world.answer(2, &mark, both(Said::Done, Said::Done));
-            while let Some(command) = world.next_command() {
-                world.answer_all(&command, &Said::Done);
-            }
-            released(world.event());
-            world.run_to(close_at);
-            world.set.close(world.now, Instant::NEVER);
-            let closed = Event::Closed(Closed { unconfirmed });
-            assert_eq!(world.event(), closed, "{refusal:?}");
+    for (close_at, unconfirmed) in [(59_000, nodes(&[0])), (61_000, nodes(&[]))] {
+        let mut world = World::new(3);
+        let lock = world.hold();
+        let mark = world.finish(lock);
+        world.answer(0, &mark, failed("OOM command not allowed"));
+        world.answer(1, &mark, both(Said::Done, Said::Done));
+        world.answer(2, &mark, both(Said::Done, Said::Done));
+        while let Some(command) = world.next_command() {
+            world.answer_all(&command, &Said::Done);
         }
+        released(world.event());
+        world.run_to(close_at);
+        world.set.close(world.now, Instant::NEVER);
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
     }
+}
+
+/// The client stops sending the mark a minute after the end of the lease, but the mark lasts for an hour.
+#[test]
+fn a_node_that_was_down_for_too_long_to_get_a_mark_is_not_confirmed() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    world.down(0);
+    let hour = millis(3_600_000);
+    world.set.finish(world.now, lock, hour).unwrap();
+    let mark = world.command(Operation::HandOver);
+    world.answer_all(&mark, &both(Said::Done, Said::Done));
+    released(world.event());
+    run_to(&mut world, 100_000);
+    world.set.close(world.now, Instant::NEVER);
+    let unconfirmed = nodes(&[0]);
+    assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
 }
 
 /// Another client has the lock on nodes 0 and 1. Node 0 has said so before the connection broke.
