@@ -644,6 +644,12 @@ impl Acquisition {
         {
             round.rivalry.rival_nodes.insert(node);
         }
+        // the key may be that of our own last round, which does not show that the former holder is gone
+        let is_ours =
+            |it: &PendingRelease| it.keys == self.request.keys && it.outstanding().contains(node);
+        if self.history().former_holder.is_unaware(cx.now) && cx.releases.values().any(is_ours) {
+            return;
+        }
         if !is_outdated && self.request.adopts.is_none() && self.subscribed_on.contains(node) {
             let attempt = self.attempt;
             self.history_mut()

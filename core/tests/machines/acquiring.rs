@@ -1049,6 +1049,45 @@ fn answer_next_round(world: &mut World, answer: Said) {
     world.answer(0, &command, answer);
 }
 
+/// The node refuses the waiter's handover and then its release. So the next round meets the key of the waiter's own first round.
+#[test]
+fn the_own_key_of_a_waiter_does_not_hide_a_deleted_key() {
+    let mut world = waiter_of_one_node(&held(9_000));
+    answer_next_round(&mut world, Said::Done);
+    let (found, error) = (world.now, failed("NOREPLICAS Not enough good replicas"));
+    world.run_to(60_000);
+    let handover = world.command(Operation::HandOver);
+    world.answer(0, &handover, error.clone());
+    let (mut key, mut error) = (handover.from, Some(error));
+    while world.now < found + millis(4_000) {
+        while let Some(command) = world.next_command() {
+            let (is_owner, is_free) = (key == Some(command.owner), key.is_none());
+            let answer = match command.operation() {
+                Operation::Release if !is_owner => Said::Missing,
+                Operation::Release => error.take().unwrap_or_else(|| {
+                    key = None;
+                    free(&mut world, 0);
+                    Said::Done
+                }),
+                Operation::Acquire if !is_owner && !is_free => held(700),
+                operation => {
+                    key = Some(command.owner);
+                    if operation == Operation::HandOver {
+                        handed_over()
+                    } else {
+                        Said::Done
+                    }
+                }
+            };
+            world.answer(0, &command, answer);
+        }
+        while let Some(event) = world.poll_event() {
+            assert!(!matches!(event, Event::Acquired(_)), "at {:?}", world.now);
+        }
+        world.run_to(60_000);
+    }
+}
+
 #[test]
 fn a_released_key_is_granted_at_once() {
     let mut world = waiting_for_a_renewed_lease();
