@@ -326,7 +326,7 @@ impl Nodes {
     }
 
     /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins or ends, or
-    /// if a transient error replaces a permanent one.
+    /// if its error changes between transient and permanent.
     pub(crate) fn note_vote(
         &mut self,
         now: Instant,
@@ -336,16 +336,17 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
+        let kind = |entry: &NodeEntry| entry.refusal.as_ref().map(|(error, _)| error.kind());
+        let before = kind(entry);
+        entry.refusal.take_if(|(_, at)| *at + CALM <= now);
         // a permanent error may concern only one key, so it must not hide that the server is full, for example
-        let before = entry.refusal.as_ref().map(|(error, _)| error.kind());
         if let Some(error) = error
-            && (error.kind() == ErrorKind::Transient || before != Some(ErrorKind::Transient))
+            && (error.kind() == ErrorKind::Transient || kind(entry) != Some(ErrorKind::Transient))
         {
             entry.refusal = Some((error.clone(), now));
         }
-        entry.refusal.take_if(|(_, at)| *at + CALM <= now);
         put(&mut self.refusing, node, entry.refusal.is_some());
-        before != entry.refusal.as_ref().map(|(error, _)| error.kind())
+        before != kind(entry)
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.

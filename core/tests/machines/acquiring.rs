@@ -1,7 +1,7 @@
 //! Acquiring a lock: rounds and their votes, nodes that come and go, and several clients at once.
 
 use quorlock_core::commands::{NextStep, NodeState, Operation, ServerInfo};
-use quorlock_core::event::AcquireFailure;
+use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::{
     AcquireRequest, Event, Fairness, Keys, Problem, RequestError, Ttl, TtlError, Wait,
 };
@@ -1393,4 +1393,26 @@ fn a_node_that_comes_and_goes_does_not_wake_a_resting_waiter() {
     world.ready(1);
     world.set.handle_timeout(world.now);
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 1]));
+}
+
+/// The transient error hides permanent ones for 10 s. Then the next permanent error must take its place.
+#[test]
+fn a_warning_does_not_end_with_a_vote_that_is_an_error() {
+    let mut world = World::new(3);
+    for (time, key, code) in [(0, "a", "OOM"), (11_000, "b", "NOPERM")] {
+        world.now = at(time);
+        world.acquire_key(key, Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.answer(0, &acquire, failed(code));
+        let Some(Event::Node(change)) = world.poll_event() else {
+            panic!("no warning of {code}");
+        };
+        assert!(matches!(change.warning, Some(Warning::Refuses(it)) if it.code() == code));
+        world.answer(1, &acquire, held(TTL));
+        world.answer(2, &acquire, held(TTL));
+        while let Some(command) = world.next_command() {
+            world.answer_all(&command, &Said::Missing);
+        }
+        while world.poll_event().is_some() {}
+    }
 }
