@@ -88,7 +88,7 @@ impl Inspections {
         if let Some(inspection) = self.running.get_mut(id)
             && inspection.pending.remove(node)
         {
-            let found = &mut inspection.found;
+            let (found, is_read) = (&mut inspection.found, answer.is_ok());
             found.nodes.push((node, answer));
             let knows_mark = inspection.purpose == InspectFor::Mark
                 && (found.lacks_mark() || matches!(found.holder(), Holder::Done(_)));
@@ -97,7 +97,7 @@ impl Inspections {
             }
             let answers = found.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
             let mut owners = answers.map(|it| &it.owner);
-            if owners.clone().count() == found.needed {
+            if is_read && owners.clone().count() == found.needed {
                 let first = owners.next();
                 let mut until = cx.now + LATE;
                 if owners.any(|owner| Some(owner) != first) {

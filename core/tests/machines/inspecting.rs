@@ -85,6 +85,21 @@ fn a_silent_node_is_not_waited_for_without_end() {
     );
 }
 
+#[test]
+fn a_late_error_does_not_prolong_the_wait_for_a_silent_node() {
+    let mut world = World::new(5);
+    let inspect = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
+    inspect.unwrap();
+    let id = world.command(Operation::Inspect).id;
+    for index in 0..3 {
+        let answer = Answer::Inspect(Ok(stored("a")));
+        world.set.handle_answer(at(1), node(index), id, answer);
+    }
+    let error = Answer::Inspect(Err(CommandError::ConnectionLost));
+    world.set.handle_answer(at(190), node(3), id, error);
+    assert_eq!(world.set.poll_timeout(), Some(at(201)));
+}
+
 /// If the first two nodes disagree, the third one decides.
 #[test]
 fn the_timer_gives_the_last_node_more_time_if_its_answer_matters() {
