@@ -1,9 +1,10 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
 //! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, after `CLUSTERDOWN` or
-//! `NOPERM`, and if too few replicas answer. It asks again, with growing pauses, until it is connected to the primary of each
-//! slot. The pause is never shorter than the first one of [`Timing::refresh`](crate::Timing). It asks one node at a time, and a
-//! different one each time, because one node may know less than another.
+//! `NOPERM`, if too few replicas answer, and if a node is idle and the client holds no lock. It asks again, with growing pauses,
+//! until it is connected to the primary of each slot. The pause is never shorter than the first one of
+//! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
+//! than another.
 
 use alloc::vec::Vec;
 
@@ -99,6 +100,27 @@ impl CoreClient {
             let earliest = cluster.asked.map_or(soonest, |(_, at)| at + least);
             cluster.due = cluster.due.min(soonest.max(earliest));
             cluster.wanted = true;
+        }
+    }
+
+    /// A node is idle, so no redirect would tell the client that it has left the cluster. Asks for the map if it is old. A holder
+    /// does not ask, because the map of a node that is cut off would cost its lock.
+    pub(super) fn want_slots_if_old(&mut self) {
+        let now = self.locks.cx.now;
+        let is_old = self.cluster.map_asked_at + self.config.timing.ping_after <= now;
+        if is_old && !self.locks.table.holds_lock() {
+            self.want_slots(now);
+        }
+    }
+
+    /// A node knows no slots. If it is not one of our primaries, ends its connection now and then. It may be a seed whose name
+    /// also stands for other servers.
+    pub(super) fn leave_empty_seed(&mut self, node: NodeId) {
+        let is_old = |it: &Link| it.is_old_and_idle(self.locks.cx.now, &self.config.timing);
+        let is_old = self.links.get(node.index()).is_some_and(is_old);
+        if is_old && !self.cluster.primaries.contains(node) {
+            let why = "it knows no hash slots: it is in no cluster, or its cluster is not set up";
+            self.cut(node, Problem::Disconnected(why.into()));
         }
     }
 

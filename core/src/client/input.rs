@@ -85,7 +85,10 @@ impl CoreClient {
             self.want_slots(now + self.config.timing.refresh.longest);
         }
         if let Some((sent, reply)) = found.slots {
-            let reply = self.check_map(node, reply);
+            if reply.as_ref().is_some_and(|it| it.ranges.is_empty()) {
+                self.leave_empty_seed(node);
+            }
+            let reply = self.check_map(node, reply.unwrap_or_default());
             self.on_slots(node, sent, reply);
         }
     }
@@ -131,8 +134,8 @@ struct Found {
     /// A slot may have another primary, although the node has not said so. Either too few replicas have a grant, and one of them may
     /// have taken over. Or the user lacks a permission on this node, which a node checks before it redirects.
     may_have_moved: bool,
-    /// When `CLUSTER SLOTS` was sent, and its reply, which is empty if it could not be read.
-    slots: Option<(Instant, SlotsReply)>,
+    /// When `CLUSTER SLOTS` was sent, and its reply, unless that is an error or can't be read.
+    slots: Option<(Instant, Option<SlotsReply>)>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -192,7 +195,7 @@ impl Reader<'_> {
                 }
             }
             Received::Reply(NodeRequest::Slots, value, sent) => {
-                let read = |asked| slots_reply::read(value, asked).unwrap_or_default();
+                let read = |asked| slots_reply::read(value, asked);
                 self.found.slots = self.endpoint.map(|asked| (sent, read(asked)));
             }
         }

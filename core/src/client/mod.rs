@@ -754,6 +754,7 @@ impl CoreClient {
                 // the answer also shows whether the clock of the server has jumped
                 link.ask_for_time(now);
                 self.watch(node);
+                self.want_slots_if_old();
             }
             LinkDuty::Probe(next) => {
                 link.probe_at = next;

@@ -541,9 +541,18 @@ fn the_seeds_are_tried_again_if_a_node_knows_no_slots() {
 /// Lets time pass until 9 s. Hosts with a map accept connections and tell that map, and all other hosts are dead. Returns the hosts to which
 /// the client has tried to connect.
 fn run_with_maps(world: &mut World, map_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    run_during(world, 10..9_000, map_of)
+}
+
+/// Like [`run_with_maps`], during these milliseconds.
+fn run_during(
+    world: &mut World,
+    during: Range<u64>,
+    map_of: impl Fn(&str) -> Option<String>,
+) -> Vec<String> {
     let mut tried = Vec::new();
     let host = |world: &World, node| world.client.endpoint(node).unwrap().host.to_string();
-    for millis in (10..9_000).step_by(10) {
+    for millis in during.step_by(10) {
         world.to(millis);
         for want in world.wants() {
             let Wants::Connect(node) = want else { continue };
@@ -561,7 +570,7 @@ fn run_with_maps(world: &mut World, map_of: impl Fn(&str) -> Option<String>) -> 
                 continue;
             }
             for command in commands(world.sent(&host).as_bytes()) {
-                let time = format!("*2\r\n$1\r\n{}\r\n$1\r\n0\r\n", millis / 1_000);
+                let time = format!("*2\r\n$2\r\n{:02}\r\n$1\r\n0\r\n", millis / 1_000);
                 let map = map_of(&host).filter(|_| command[0] == "CLUSTER");
                 world.receive(&host, &map.unwrap_or(time));
             }
@@ -632,6 +641,54 @@ fn a_removed_primary_does_not_lead_the_client_to_another_cluster() {
         assert_eq!(tried, ["b", "c"]);
         assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
         assert_eq!(world.find("b"), None);
+    }
+}
+
+/// The client sends `b` only heartbeats, which still succeed after `b` has left the cluster.
+#[test]
+fn an_idle_client_notices_that_a_primary_has_left() {
+    let mut world = told_by_a("a1 c3 b2");
+    run_with_maps(&mut world, |_| Some(map_with_ids("a1 c3 b2")));
+    run_during(&mut world, 9_000..20_000, |host| {
+        Some(map_with_ids(if host == "b" { "b9 x8" } else { "a1 c3" }))
+    });
+    assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
+    assert_eq!(world.find("b"), None);
+}
+
+#[test]
+fn a_holder_does_not_ask_for_the_map_because_a_node_is_idle() {
+    let mut world = World::halves();
+    hold_many(&mut world, 1);
+    let mut heartbeats = 0;
+    for millis in (1_000..40_000).step_by(100) {
+        world.to(millis);
+        for (host, name, reply) in [
+            ("a", "TIME", "*2\r\n$1\r\n0\r\n$1\r\n0\r\n"),
+            ("b", "EVALSHA", DONE),
+        ] {
+            for command in commands(world.sent(host).as_bytes()) {
+                assert_eq!(command[0], name, "at {millis} ms");
+                heartbeats += usize::from(name == "TIME");
+                world.receive(host, reply);
+            }
+        }
+    }
+    assert_eq!(heartbeats, 2);
+}
+
+/// The name of the seed may also stand for other servers. But if the seed refuses the command, the client needs its redirects.
+#[test]
+fn the_client_leaves_a_seed_that_knows_no_slots_for_long() {
+    for (reply, leaves) in [("*0\r\n", true), ("-NOPERM no\r\n", false)] {
+        let mut world = World::new(&["seed"]);
+        let tried = run_during(&mut world, 0..15_000, |_| Some(reply.to_owned()));
+        assert_eq!(tried, ["seed"]);
+        world.to(16_500);
+        assert_eq!(world.sent("seed"), SLOTS);
+        world.receive("seed", reply);
+        let disconnect = Wants::Disconnect(world.node("seed"));
+        assert_eq!(world.wants().contains(&disconnect), leaves, "{reply}");
     }
 }
 
