@@ -52,6 +52,8 @@ pub(crate) struct Transport {
     target: Target,
     newest: NewestPrimary,
     lookups: Lookups,
+    /// How many connections were started.
+    attempts: usize,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -125,6 +127,7 @@ impl Transport {
             target,
             newest: NewestPrimary::default(),
             lookups,
+            attempts: 0,
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -155,6 +158,11 @@ impl Transport {
         provider: Option<&Provider>,
     ) {
         self.disconnect();
+        if let (Target::Fixed(name), Some(before)) = (&self.target, self.attempts.checked_sub(1)) {
+            // the last server of a seed's name may have answered, but it may be full or have left the cluster
+            self.lookups.note_failure(name, before);
+        }
+        self.attempts += 1;
         self.conn = Some(conn);
         self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();

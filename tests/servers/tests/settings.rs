@@ -291,6 +291,19 @@ fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
 }
 
 #[test]
+fn a_full_seed_does_not_hide_the_other_addresses_of_its_name() {
+    let full = Server::start(&Options::new());
+    let mut only = Connection::to(&full);
+    only.order(&["CONFIG", "SET", "maxclients", "1"]);
+    let options = Options::new().with_line("cluster-enabled yes");
+    let seed = Server::start(&options.with_line("cluster-announce-ip 127.0.0.1"));
+    Connection::to(&seed).order(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    let builder = with_names(Duration::ZERO, &[full.address(), seed.address()]);
+    let client = builder.cluster(["many"]).unwrap().build().unwrap();
+    drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
+}
+
+#[test]
 fn a_seed_with_a_bad_certificate_does_not_hide_the_other_addresses_of_its_name() {
     let (good, bad) = (
         Certificates::new(None),
