@@ -21,27 +21,50 @@ const NODES: &str = "quorlock_driver::nodes";
 /// lease, because it would keep the caller's span open.
 const CALLS: &str = "quorlock_driver::calls";
 
-pub(crate) fn acquire_span(keys: &Keys) -> Span {
+pub(crate) fn acquire_span(keys: &Keys) -> CallSpan {
     span(
         || debug_span!(target: CALLS, "quorlock.acquire", key = %keys, token = Empty, rounds = Empty, error = Empty),
     )
 }
 
-pub(crate) fn extend_span(keys: &Keys) -> Span {
+pub(crate) fn extend_span(keys: &Keys) -> CallSpan {
     span(|| debug_span!(target: CALLS, "quorlock.extend", key = %keys, error = Empty))
 }
 
-pub(crate) fn release_span(keys: &Keys) -> Span {
+pub(crate) fn release_span(keys: &Keys) -> CallSpan {
     span(|| debug_span!(target: CALLS, "quorlock.release", key = %keys, verdict = Empty))
 }
 
 /// Creates a span, and catches a panic. `tracing-subscriber` panics if it is used in the destructor of a thread-local value, and that
 /// would abort the process.
-fn span(create: impl FnOnce() -> Span) -> Span {
-    catch_unwind(AssertUnwindSafe(create)).unwrap_or_else(|_panic| Span::none())
+fn span(create: impl FnOnce() -> Span) -> CallSpan {
+    CallSpan(catch_unwind(AssertUnwindSafe(create)).ok())
 }
 
-/// Runs code that logs in the client's task. A subscriber may panic, for example at a closed pipe, and that must not end all locks.
+/// The span of a call. It catches the panics of a subscriber. After a panic in the drop of a span, Rust would leak the result of the
+/// call. If that is a guard, the client would renew its lock without end.
+pub(crate) struct CallSpan(Option<Span>);
+
+impl CallSpan {
+    pub(crate) fn record(&self, field: &str, value: impl tracing::Value) {
+        guarded(|| _ = self.0.as_ref().map(|span| span.record(field, value)));
+    }
+}
+
+impl Drop for CallSpan {
+    fn drop(&mut self) {
+        guarded(|| drop(self.0.take()));
+    }
+}
+
+/// A caller has waited long for a lock that its own client holds.
+pub(crate) fn own_lock(keys: &Keys) {
+    const TEXT: &str = "still waiting for a lock that another guard of this client holds: if the \
+                        waiting task has that guard, it waits for itself";
+    guarded(|| warn!(key = %keys, "{TEXT}"));
+}
+
+/// Runs code that logs. A subscriber may panic, for example at a closed pipe, and that must not end all locks.
 pub(crate) fn guarded(log: impl FnOnce()) {
     let _panic = catch_unwind(AssertUnwindSafe(log));
 }
@@ -68,7 +91,12 @@ pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
 }
 
 pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {
-    let key = || state.map_or_else(String::new, |state| state.keys.to_string());
+    let key = || {
+        state.map_or_else(
+            || "(its guard was dropped)".to_owned(),
+            |it| it.keys.to_string(),
+        )
+    };
     let errors = || {
         let errors = state.map(|state| state.read(|progress| progress.failures().errors.clone()));
         let errors = named(names, errors.unwrap_or_default()).into_iter();

@@ -10,7 +10,7 @@ use quorlock_core::{
     Wait,
     event::{AcquireFailed, AcquireFailure},
 };
-use tracing::{field::display, warn};
+use tracing::field::display;
 
 use crate::error::{AcquireError, LostCause, Refusal, RunError};
 use crate::guard::Guard;
@@ -188,7 +188,7 @@ impl Request {
                 Err(AcquireError::Expired { keys })
             }
         };
-        result.inspect_err(|error| _ = span.record("error", display(error)))
+        result.inspect_err(|error| span.record("error", display(error)))
     }
 
     fn start(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock<'_>, AcquireError> {
@@ -253,11 +253,7 @@ impl PendingLock<'_> {
                 warn_at = None;
                 let now = client.now();
                 if client.lock().must_warn_of_own_lock(now, &self.state.keys) {
-                    warn!(
-                        key = %self.state.keys,
-                        "still waiting for a lock that another guard of this client holds: if the \
-                         waiting task has that guard, it waits for itself"
-                    );
+                    log::own_lock(&self.state.keys);
                 }
             }
             Poll::Pending

@@ -158,6 +158,18 @@ fn a_subscriber_that_panics_costs_no_lock() {
     block_on(kept.extend(Duration::from_secs(5))).unwrap();
 }
 
+/// The span ends after the guard has become the result of the call. A panic at that moment would leak the guard.
+#[test]
+fn a_subscriber_that_panics_at_the_end_of_a_span_leaks_no_guard() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(fleet.urls());
+    let log = tracing_subscriber::fmt().with_writer(|| ToLog);
+    let log = log.with_env_filter("quorlock_driver::calls=debug");
+    let _log = tracing::subscriber::set_default(log.with_span_events(FmtSpan::CLOSE).finish());
+    drop(block_on(client.lock(BREAKS_THE_LOG).acquire()).unwrap());
+    assert_eq!(client.metrics().held(), 0);
+}
+
 /// The subscriber belongs to this thread, so it sees nothing that the client's task does.
 #[test]
 fn the_span_of_each_call_is_a_child_of_the_span_of_its_caller() {
