@@ -148,7 +148,8 @@ impl<S> Watched<S> {
 
 impl<S: fmt::Debug> fmt::Debug for Watched<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.read(|value| value.fmt(f))
+        // the writer may block, so it must not run under the mutex
+        f.write_str(&self.read(|value| format!("{value:?}")))
     }
 }
 
