@@ -6,6 +6,7 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use core::{mem, slice};
 use std::io;
+use std::panic::catch_unwind;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -341,7 +342,9 @@ impl Transport {
             if self.output.is_empty() || self.broken.is_some() {
                 break;
             }
-            match stream.poll_write(cx, &self.output) {
+            // callers write too, and a panic could leave their lock without a guard
+            let written = catch_unwind(AssertUnwindSafe(|| stream.poll_write(cx, &self.output)));
+            match written.unwrap_or_else(|_| Err(io::Error::other("the socket panicked")).into()) {
                 Poll::Ready(Ok(0)) => self.stop_writing(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(Ok(len)) => {
                     self.output.advance(len.min(self.output.len()));

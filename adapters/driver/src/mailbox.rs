@@ -146,12 +146,12 @@ impl Outcomes {
         }
     }
 
-    /// Drops the outcome of a lock, or the waker of its caller. A caller that gives up must call this after it has cancelled the
-    /// lock. Otherwise, a later lock with the same address would get the outcome.
-    pub(crate) fn forget(&self, lock: &LockState) {
-        let mailbox = locked(&self.0).remove(&address(lock));
-        // a waker is dropped after the mutex is released
-        drop(mailbox);
+    /// Drops the outcome of a lock, or moves the waker of its caller to `wakers`. A caller that gives up must call this after it
+    /// has cancelled the lock. Otherwise, a later lock with the same address would get the outcome.
+    pub(crate) fn forget(&self, lock: &LockState, wakers: &mut Wakers) {
+        if let Some(Mailbox::Waiting(waker)) = locked(&self.0).remove(&address(lock)) {
+            wakers.push(waker);
+        }
     }
 }
 

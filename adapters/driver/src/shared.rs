@@ -285,9 +285,10 @@ impl ClientState {
                 shared.report_end(state, wakers);
             }
             shared.core.cancel(now, lock);
+            // not after `with_core`, because a waker may panic there
+            self.outcomes.forget(state, wakers);
             shared.locks.is_empty()
         });
-        self.outcomes.forget(state);
         let start = Monotonic::now();
         while last && self.send().is_none() && start.elapsed() < PATIENCE {
             thread::yield_now();
