@@ -26,6 +26,7 @@ use crate::connection::{Provider, Transport};
 use crate::error::LostCause;
 use crate::events::{ClientEvent, LockEvent, Metrics, Readers};
 use crate::lock_state::{LockProgress, LockState};
+use crate::log;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Relay, Submission};
 use crate::nodes::{AllNames, names_of};
 use crate::runtime::Runtime;
@@ -318,6 +319,7 @@ impl ClientState {
     pub(crate) fn end(&self, report: Closed) {
         let mut wakers = Wakers::new();
         let mut shared = self.lock();
+        let now = self.now();
         shared.ended = true;
         wakers.extend(self.inbox.set_waker(None));
         self.inbox.set_open(false);
@@ -328,6 +330,8 @@ impl ClientState {
             }
         }
         for state in mem::take(&mut shared.locks).into_values() {
+            // the holder may have seen a loss that the task has not reported yet
+            shared.update_lock(&state, &mut wakers, |it| it.lost(now));
             shared.report_end(&state, &mut wakers);
             state.end(LostCause::Abandoned, &mut wakers);
             self.outcomes.put(&state, Outcome::Closed, &mut wakers);
@@ -336,11 +340,15 @@ impl ClientState {
             inspection.update(&mut wakers, |it| *it = Some(Err(RequestError::Closed)));
         }
         shared.readers.end(&mut wakers);
+        let losses = mem::take(&mut shared.losses);
         drop(shared);
         // closes the sockets, even if there are still handles of the client
         self.connections().clear();
         self.relay.wake_all();
         wake(&mut wakers);
+        for (keys, cause) in losses {
+            log::guarded(|| log::loss(&keys, cause));
+        }
         self.changes
             .change(|it| it.closed = it.closed.or(Some(report)));
     }
