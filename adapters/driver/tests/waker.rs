@@ -9,7 +9,8 @@ use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, mpsc};
 use std::task::Wake;
 use std::thread;
 use std::time::Instant;
@@ -143,6 +144,11 @@ impl<T> Polled<T> {
         self.1.0.load(SeqCst)
     }
 
+    /// Polls this future often enough to handle all answers.
+    fn settle(&mut self) {
+        assert!((0..10).all(|_| self.poll().is_none()));
+    }
+
     /// Polls this future until it has woken the other one.
     fn run_until<O>(&mut self, other: &Polled<O>) {
         assert!((0..20).any(|_| self.poll().is_none() && other.is_woken()));
@@ -237,13 +243,90 @@ fn a_write_that_fails_in_a_caller_wakes_the_task() {
 }
 
 #[test]
-fn callers_still_write_after_a_socket_has_panicked_in_another_caller() {
-    let (runtime, client, _task, guard) = start();
+fn a_socket_that_panics_in_a_request_leaves_no_lock_without_a_guard() {
+    let (runtime, client, mut task, _guard) = start();
     runtime.with(|it| it.writes_panic = true);
-    assert!(thread::spawn(move || drop(guard)).join().is_err());
-    runtime.with(|it| (it.writes_panic, it.writes) = (false, 0));
-    let _caller = acquire(&client, 1, LONG);
-    assert_eq!(runtime.with(|it| it.writes), 1);
+    drop(acquire(&client, 1, LONG));
+    runtime.with(|it| it.writes_panic = false);
+    task.settle();
+    assert_eq!(client.metrics().held(), 1);
+}
+
+/// The grant must not stay in the table. A later request whose state has the same address would take it.
+#[test]
+fn a_waker_that_panics_in_a_cancel_gives_no_false_guard() {
+    struct Panics;
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
+            panic!("a fault of the runtime");
+        }
+    }
+    let (_runtime, client, mut task, _holder) = start();
+    let gives_up = acquire(&client, 1, LONG);
+    task.run_until(&gives_up);
+    task.settle();
+    let (mut events, waker) = (client.events(), Waker::from(Arc::new(Panics)));
+    let mut cx = Context::from_waker(&waker);
+    let mut next = pin!(async { while events.next().await.is_some() {} });
+    assert!(next.as_mut().poll(&mut cx).is_pending());
+    catch_unwind(AssertUnwindSafe(|| drop(gives_up))).unwrap_err();
+    let _is_pending = Polled::start(client.lock([0]).try_acquire());
+}
+
+/// The writer may be a full pipe, and the client's task needs that mutex for each renewal.
+#[test]
+fn printing_a_guard_holds_no_mutex() {
+    struct Pipe<'a>(&'a Guard);
+    impl fmt::Write for Pipe<'_> {
+        fn write_str(&mut self, _: &str) -> fmt::Result {
+            let (lost, (done, is_done)) = (self.0.lost(), mpsc::channel());
+            thread::spawn(move || done.send(Polled::start(lost).is_woken()));
+            is_done.recv_timeout(LONG / 6).map(drop).or(Err(fmt::Error))
+        }
+    }
+    let (_runtime, _client, _task, guard) = start();
+    fmt::write(&mut Pipe(&guard), format_args!("{guard:?}")).unwrap();
+}
+
+/// A guard whose lease has ended while the client's task did not run.
+fn expired(client: &Client, task: &mut Polled<()>) -> Guard {
+    let mut caller = Polled::start(client.lock("short").ttl(200 * SHORT).acquire());
+    task.run_until(&caller);
+    let guard = caller.poll().unwrap().unwrap();
+    thread::sleep(250 * SHORT);
+    guard
+}
+
+/// The lines that `act` logs on this thread.
+fn log_of(act: impl FnOnce()) -> String {
+    let (mut reader, writer) = io::pipe().unwrap();
+    let log = tracing_subscriber::fmt().with_writer(Mutex::new(writer));
+    tracing::subscriber::with_default(log.with_ansi(false).finish(), act);
+    io::read_to_string(&mut reader).unwrap()
+}
+
+#[test]
+fn a_loss_is_logged_although_the_task_does_not_run_again() {
+    for guard_first in [true, false] {
+        let (_runtime, client, mut task, _guard) = start();
+        let guard = expired(&client, &mut task);
+        let log = log_of(|| {
+            if guard_first {
+                drop((guard, task))
+            } else {
+                drop((task, guard))
+            }
+        });
+        assert_eq!(log.matches("lock lost").count(), 1, "{log}");
+    }
+}
+
+#[test]
+fn the_log_says_why_a_line_has_no_key() {
+    let (_runtime, client, mut task, _guard) = start();
+    drop(Polled::start(expired(&client, &mut task).release()));
+    let log = log_of(|| task.settle());
+    assert!(log.contains("key=(its guard was dropped)"), "{log}");
 }
 
 #[test]
