@@ -496,7 +496,8 @@ fn the_newest_latch_waiter_goes_next_after_a_cancel_but_not_after_a_refusal() {
             world.set.cancel(world.now, first);
             world.command(Operation::Release);
         } else {
-            world.answer(0, &round, held(500));
+            world.answer(0, &round, failed("NOPERM no access to a key"));
+            failure(world.event());
         }
         assert_eq!(*grant_next(&mut world), next);
     }
