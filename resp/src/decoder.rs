@@ -43,8 +43,8 @@ impl Decoder {
 
     /// Looks for a complete reply at the front of `input`. `None` if more bytes are needed.
     ///
-    /// The decoder reuses its memory, and allocates only if a reply has more values than any before it. It keeps room for at most
-    /// 131,072 values: it frees the rest in the next call that finds an incomplete reply or an empty `input`.
+    /// The decoder reuses its memory, and allocates only if it has no room for the values of a reply. It keeps room for at most
+    /// 131,072 values. It frees the rest in a later call, at the latest when it finds an incomplete reply or an empty `input`.
     ///
     /// # Errors
     /// The bytes are not RESP, or exceed a limit.

@@ -44,6 +44,7 @@ impl Tag {
 /// |---|---|---|
 /// | text | length of the text | position of the text in the frame |
 /// | integer, boolean, double | 0 | its bits |
+/// | null | 0 | 2 for `*-1`, 1 for a `_` from `Scanner::tiny`, otherwise 0 |
 /// | array or map, complete | number of children | number of all entries below it |
 /// | array or map, incomplete | number of children | see [`TapeEntry::opened`] |
 ///
@@ -83,8 +84,8 @@ impl TapeEntry {
         }
     }
 
-    /// An array or map that is still being read. `parent` is the index of the one around it, which waits for `left` more
-    /// children, including this one. So the incomplete entries also serve as the stack of the scanner.
+    /// An array or map that is still being read. `parent` is the index of the array or map around it. That parent waits for
+    /// `left` more children, including this one. So the incomplete entries also serve as the stack of the scanner.
     ///
     /// `u32::MAX` means that there is no parent. No index is that large, because the number of elements is smaller.
     #[inline]

@@ -1,6 +1,6 @@
 #![doc = include_str!("../README.md")]
 //!
-//! Client, request and guard of `quorlock-tokio`, jobs and semaphores, with methods that wait.
+//! This crate wraps the clients, requests, guards and jobs of `quorlock-tokio`, and semaphores. Its methods block.
 
 use core::future::pending;
 use core::ops::Deref;
@@ -80,7 +80,8 @@ impl BlockingClient {
         BlockingJob(self.0.job(name))
     }
 
-    /// A lock that up to `permits` callers can hold at the same time. All of them must use the same number.
+    /// A lock that up to `permits` callers can hold at the same time. All of them must use the same number. Zero counts as
+    /// one, and more than 65,536 count as 65,536.
     #[must_use]
     pub fn semaphore(&self, name: &str, permits: u32) -> BlockingSemaphore {
         BlockingSemaphore(quorlock_groups::Semaphore::new(&self.0, name, permits))
@@ -111,7 +112,7 @@ impl BlockingClient {
         }
     }
 
-    /// Waits up to `within` until enough nodes vote to grant a lock. Returns all nodes.
+    /// Waits up to `within` until enough nodes vote to grant a lock; in a cluster, until all primaries vote. Returns all nodes.
     ///
     /// # Errors
     /// Too few nodes vote. This returns early if waiting can't help.
@@ -227,7 +228,7 @@ impl BlockingGuard {
     /// the new end of validity. If several calls overlap, only the `ttl` of the last one counts.
     ///
     /// # Errors
-    /// Too few nodes have renewed the lease, or the lock is lost.
+    /// Too few nodes have renewed the lease, the lock is lost, or `ttl` is not valid.
     pub fn extend(&self, ttl: Duration) -> Result<Instant, ExtendError> {
         block_on(self.0.extend(ttl))
     }
@@ -273,7 +274,8 @@ impl BlockingJob {
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
     ///
     /// # Errors
-    /// The nodes refuse the lock permanently, or the lock was lost before the work was done. Then the next host tries.
+    /// The request is not valid, the client is closed or has too many locks, or the nodes refuse the lock permanently. Or the lock
+    /// was lost before the work was done: then the next host tries.
     /// [`AcquireError::MayBeDone`] if another host may have done the job, and this host could not check that in time.
     pub fn run<T, E>(
         self,

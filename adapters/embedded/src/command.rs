@@ -92,7 +92,7 @@ pub(crate) fn auth(call: &mut Call<'_>, words: &[Bytes]) -> CommandResult {
     Ok(Response::OK)
 }
 
-/// If the node has no password, it accepts any. A failed attempt changes nothing.
+/// If the node has no password, it accepts any password for the user `default`. A failed attempt changes nothing.
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
     let expected = call.node.config.password.as_ref();
     let right = expected.is_none_or(|expected| constant_time_eq(expected, password));

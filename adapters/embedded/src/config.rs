@@ -18,7 +18,7 @@ pub struct ServerConfig {
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
     /// `client|kill`. This is for tests, because managed services forbid some commands. Unlike on a real server, scripts still
-    /// work if you forbid `mget`, `setrange`, `time` or `pubsub`: this node runs them without those commands.
+    /// work if you forbid `mget` or `time`: this node runs them without those commands.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,
@@ -60,7 +60,7 @@ pub struct ServerLimits {
     /// Bytes of keys and values, plus 64 for each key and each element. More lead to an `OOM` error.
     pub memory: usize,
     /// Bytes of output. If the replies reach this limit, [`Node::handle_input`](crate::Node::handle_input) returns and
-    /// leaves the rest of the input; a single reply may exceed it. If messages reach it because the client does not read
+    /// leaves the rest of the input; a single reply may exceed it. If messages exceed it because the client does not read
     /// them, the node closes the connection.
     pub output: usize,
     /// Bytes of all arguments of one request. More are a protocol error.

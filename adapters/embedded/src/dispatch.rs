@@ -230,7 +230,7 @@ fn run(call: &mut Call<'_>, name: &str, handler: &Handler, arguments: &[Bytes]) 
 /// Whether the node serves this command of a client or a script.
 ///
 /// # Errors
-/// The client has sent no password, the command is forbidden, or its slot belongs to another node or is moving.
+/// The client has sent no password, the command is forbidden, or the cluster does not let this node serve its keys.
 fn admit(call: &Call<'_>, name: &str, arguments: &[Bytes]) -> Result<(), Failure> {
     if !call.session.authenticated && !matches!(name, "auth" | "hello" | "quit") {
         return Err(Failure::fixed("NOAUTH Authentication required."));

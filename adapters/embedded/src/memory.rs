@@ -293,7 +293,7 @@ impl Sockets {
         Ok(taken.len())
     }
 
-    /// Returns the next events. Without any, the clock jumps to `until`.
+    /// Returns the next events. If there are none and `until` is set, the clock jumps to that time. Otherwise 100 µs pass.
     pub fn wait(&mut self, until: Option<Instant>) -> Vec<(Conn, SocketEvent)> {
         self.open.retain(|conn, socket| {
             let bytes = socket.connection.receive();

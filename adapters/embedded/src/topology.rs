@@ -140,7 +140,7 @@ impl ClusterView {
     /// The order of the checks is that of `getNodeByQuery` in Redis 7.0.
     ///
     /// # Errors
-    /// The slot belongs to another node, or is moving.
+    /// The slot has no owner, belongs to another node, or is moving. Or the keys are in different slots, or the cluster is down.
     pub(crate) fn admit(
         &self,
         subject: Subject<'_>,
@@ -229,8 +229,8 @@ impl ReplicaProgress {
         self.written.0 = self.written.0.saturating_add(self.lags.into());
     }
 
-    /// How many replicas have reached the position of a `WAIT`; `None` if it must still wait. It never waits for more replicas than
-    /// the node has.
+    /// How many replicas have reached the position of a `WAIT`; `None` if it must still wait. A `WAIT` for more replicas than the
+    /// node has ends at once.
     pub(crate) fn answer(&self, wait: PendingWait, now: ServerTime) -> Option<usize> {
         let all = self.acked.len();
         let reached = self.acked.iter().filter(|it| **it >= wait.offset).count();

@@ -156,8 +156,8 @@ impl Seen {
     }
 }
 
-/// Thaws the servers when `work` drops its sender, or after `longest`, so that a wrong loop ends too. Also returns whether it
-/// took that long.
+/// Thaws the servers when `work` drops its sender, or after `longest`, so that a wrong loop ends too. Also returns whether
+/// `longest` has passed first.
 fn with_thaw<T>(
     servers: &[Server],
     longest: Duration,

@@ -114,8 +114,8 @@ pub fn builder<C: Connection>(
 
 /// If a command of a lock finds that a `ConnectionManager` has lost its connection, redis-rs connects again in this runtime.
 ///
-/// Its thread never ends, because the program still needs that connection after it has dropped the client. It is not the thread of
-/// a client, because it then parses all replies for the program, which would delay the timers of the locks.
+/// Its thread never ends, because the program still needs that connection after it has dropped the client. After a reconnect, this
+/// thread parses all replies for the program. On the thread of a client, that work would delay the timers of the locks.
 fn runtime_for_redis_rs() -> io::Result<Handle> {
     static RUNTIME: OnceLock<(u32, Handle, TokioRuntime)> = OnceLock::new();
     let (started_in, handle, _) = if let Some(started) = RUNTIME.get() {
@@ -475,7 +475,7 @@ fn check_client_id(first: &OnceLock<i64>, answer: Option<&redis::Value>) -> io::
     }
 }
 
-/// Encodes an answer in the form in which the server has sent it.
+/// Encodes an answer that redis-rs has parsed, so that the client can read it.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the scripts of quorlock return no other types"

@@ -119,7 +119,7 @@ impl Scanner {
         Some(tiny)
     }
 
-    /// Reads a frame that is a bulk string. It does not write to the tape.
+    /// Reads a frame that is a bulk string of up to 999 bytes. It does not write to the tape.
     #[inline(always)]
     #[expect(
         clippy::inline_always,

@@ -45,7 +45,7 @@ impl Scanner {
         }
     }
 
-    /// Reads a header with a length or a count. Usually the header is complete, but its contents are not.
+    /// Reads a header with a length or a count. The fast path often stops at a complete header, because the contents are missing.
     fn header(&mut self, input: &[u8], tag: Tag) -> Step<bool> {
         if let Some((count, len)) = usual::header(word::load_at(input, self.at)) {
             self.examine(len - 1);
