@@ -524,7 +524,11 @@ impl Nodes {
         incarnation: Option<RunId>,
     ) -> Option<Instant> {
         let entry = self.entries.get_mut(node.index())?;
-        if incarnation.is_some() && entry.incarnation == incarnation {
+        // a connection without a run id must not make the client forget the server that it knows, or its quarantine
+        if entry
+            .incarnation
+            .is_some_and(|known| incarnation.is_none_or(|it| it == known))
+        {
             return None;
         }
         let ended = entry.incarnation.and(entry.ended);

@@ -908,3 +908,36 @@ fn an_error_names_the_quarantine_that_began_with_a_refused_token() {
     let is_named = matches!(problems[..], [(_, Problem::Quarantined(_))]);
     assert!(is_named, "{problems:?}");
 }
+
+#[test]
+fn the_quarantine_after_a_jump_outlasts_a_connection_without_info() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    world.ready_with(0, ahead(&world, 0));
+    let jumped = clock(&world, 60_000_000);
+    world.set.handle_clock(world.now, node(0), jumped);
+    quarantine(&world, 0);
+    world.down(0);
+    world.ready_with(0, ServerInfo::default());
+    run_to(&mut world, 100);
+    world.down(0);
+    world.ready_with(0, ahead(&world, 60));
+    quarantine(&world, 0);
+}
+
+#[test]
+fn a_replaced_server_is_noticed_after_a_connection_without_info() {
+    let mut world = guarded(1, RestartCheck::Strict);
+    let connect = |world: &mut World, server| {
+        let state = NodeState::Ready(facts_of(server));
+        world.set.handle_node(world.now, node(0), state);
+        let arm = world.command(Operation::Arm);
+        world.answer(0, &arm, Said::Done);
+    };
+    connect(&mut world, b'a');
+    world.down(0);
+    world.ready_with(0, ServerInfo::default());
+    run_to(&mut world, 100);
+    world.down(0);
+    connect(&mut world, b'b');
+    quarantine(&world, 0);
+}
