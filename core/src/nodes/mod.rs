@@ -318,6 +318,10 @@ impl Nodes {
     /// Notes the answer of a node to a renewal or a release.
     pub(crate) fn note_error(&mut self, node: NodeId, error: Option<&CommandError>) {
         let error = error.and_then(CommandError::server);
+        if error.is_some_and(|it| it.kind() == ErrorKind::Permanent) {
+            // The user may have lost the permission for scripts. Then `SET` would grant locks that it can't renew or release.
+            self.supports_set.remove(node);
+        }
         if let Some(entry) = self.entries.get_mut(node.index())
             && entry.last_error.as_ref() != error
         {

@@ -972,6 +972,21 @@ fn a_refused_time_also_stops_the_other_locks_of_a_burst() {
     assert_eq!(world.command(Operation::Acquire).keys, second[0].keys);
 }
 
+/// An operator forbids scripts while the client is connected. The next script shows that, and grants nothing.
+#[test]
+fn a_node_that_has_refused_a_release_is_asked_by_script() {
+    let mut world = world_of(&[0], true);
+    for command in plain_round(&mut world) {
+        world.answer(0, &command, Said::Done);
+    }
+    let lock = acquired(world.event()).lock;
+    world.set.release(world.now, lock).unwrap();
+    let release = world.command(Operation::Release);
+    world.answer(0, &release, failed("NOPERM may not run 'evalsha'"));
+    world.acquire_key("other", Wait::Try);
+    world.command(Operation::Acquire);
+}
+
 /// Without its lead, a distant client that is busy would be outbid in each round.
 #[test]
 fn a_repeated_round_keeps_its_lead_and_goes_first_if_it_has_to_wait_for_room() {
