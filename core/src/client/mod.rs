@@ -745,7 +745,8 @@ impl CoreClient {
             return;
         }
         let nudge_at = link.nudge(now);
-        match link.duty(now, &timing) {
+        let clock_read = self.locks.cx.nodes.clock(node).map(|it| it.at);
+        match link.duty(now, clock_read, &timing) {
             LinkDuty::Connect => self.connect(node),
             LinkDuty::Disconnect(reason) => {
                 let problem = Problem::Disconnected(reason.into());

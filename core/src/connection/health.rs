@@ -95,6 +95,8 @@ pub(crate) struct Link {
     pub(crate) probe_answered_at: Option<Instant>,
     /// When the client last sent a `PING` to [nudge](Self::nudge) the server.
     nudged: Instant,
+    /// When the client last sent `TIME` on its own.
+    asked_for_time: Instant,
 }
 
 /// Commands that get their answers from the reply to another command.
@@ -133,7 +135,7 @@ pub(crate) enum LinkDuty<'a> {
     Disconnect(&'a str),
     /// Check again at this time.
     LookAt(Instant),
-    /// Send `TIME`, because the connection is idle.
+    /// Send `TIME`, because the connection is idle, or the last reading of the clock is old.
     Heartbeat,
     /// Find out whether the server answers on another connection, and check again at this time.
     Probe(Instant),
@@ -165,6 +167,7 @@ impl Link {
             probe_at: Instant::ORIGIN,
             probe_answered_at: None,
             nudged: Instant::ORIGIN,
+            asked_for_time: Instant::ORIGIN,
             counted: 0,
             phase: LinkPhase::Waiting,
             deferred: Deferred::default(),
@@ -192,6 +195,7 @@ impl Link {
     }
 
     pub(crate) fn ask_for_time(&mut self, now: Instant) {
+        self.asked_for_time = now;
         let request = NodeRequest::Lock(CommandId::CLOCK);
         self.session.send(now, request, TIME);
     }
@@ -312,8 +316,13 @@ impl Link {
         now + NUDGE_AFTER
     }
 
-    /// What the timer has to do at `now`.
-    pub(crate) fn duty(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
+    /// What the timer has to do at `now`. `clock_read` is when the client last read the clock of the server.
+    pub(crate) fn duty(
+        &self,
+        now: Instant,
+        clock_read: Option<Instant>,
+        timing: &Timing,
+    ) -> LinkDuty<'_> {
         match self.phase {
             LinkPhase::Connecting => {
                 let reason = self.timeout_reason.as_deref();
@@ -325,7 +334,16 @@ impl Link {
             LinkPhase::Handshake => self.handshake_health(now, timing),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
-            LinkPhase::Ready | LinkPhase::Stalled => self.health(now, timing),
+            LinkPhase::Stalled => self.health(now, timing),
+            LinkPhase::Ready => {
+                // Some answers, such as those to inspections, lack the time. After a long gap, a jump would pass as drift.
+                let read = clock_read.map_or(Instant::NEVER, |at| at.max(self.asked_for_time));
+                match (self.health(now, timing), read + timing.ping_after) {
+                    (LinkDuty::LookAt(_), due) if due <= now => LinkDuty::Heartbeat,
+                    (LinkDuty::LookAt(at), due) => LinkDuty::LookAt(at.min(due)),
+                    (duty, _) => duty,
+                }
+            }
         }
     }
 

@@ -80,8 +80,7 @@ pub(crate) struct Validity {
 impl Context {
     pub(crate) fn new(config: Arc<Config>, now: Instant) -> Result<Self, ConfigError> {
         let needed = config.votes_needed()?;
-        // the client sends `TIME` when a connection has been idle for `ping_after`, and a deadline is at most `round_timeout`
-        // ahead
+        // the client reads each clock at least every `ping_after`, and a deadline is at most `round_timeout` ahead
         let (ping_after, round) = (config.timing.ping_after, config.timing.round_timeout);
         Ok(Self {
             now,

@@ -14,7 +14,7 @@ use crate::time::{Drift, Instant};
 pub(crate) struct ServerClock {
     low: i64,
     high: i64,
-    at: Instant,
+    pub(crate) at: Instant,
 }
 
 impl ServerClock {

@@ -313,6 +313,33 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
     }
 }
 
+/// The answer to an inspection has no time. So it must not replace the heartbeat, even if one is always pending.
+#[test]
+fn a_client_that_only_inspects_still_reads_the_clock() {
+    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
+    for step in [500, 10_000] {
+        let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+        let mut readings = Vec::new();
+        for now in (500..50_000).step_by(500) {
+            wire.to(at(now));
+            for command in commands(wire.sent().as_bytes()) {
+                if command[0] == "TIME" {
+                    readings.push(now);
+                    let seconds = 1_700_000_000 + now / 1_000;
+                    wire.receive(&format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n"));
+                } else {
+                    wire.receive("*2\r\n_\r\n:-2\r\n");
+                }
+            }
+            if now % step == 0 {
+                let inspect = wire.client.inspect(wire.now, "key", InspectFor::Holder, 0);
+                inspect.unwrap();
+            }
+        }
+        assert_eq!(readings, [15_000, 30_000, 45_000]);
+    }
+}
+
 /// Redis 6.0, for example. Without a reading from the handshake, the client would miss a jump before its first command.
 #[test]
 fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
