@@ -453,6 +453,11 @@ impl PendingRelease {
 
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) fn retarget(&mut self, nodes: NodeSet) {
+        let is_lost = self.had_key().len() < self.targets.len();
+        if let Some(report_to) = &mut self.report_to {
+            // the new node can't know that the former one lacked our key
+            report_to.had_lost |= is_lost;
+        }
         self.targets = nodes;
         // other clients run a job again if its mark is late
         let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
@@ -524,6 +529,13 @@ impl PendingRelease {
         self.pending.union(self.unsent).union(self.retrying)
     }
 
+    /// The targets that may have had our key until the release. The others lacked it, and no earlier release can have deleted it.
+    const fn had_key(&self) -> NodeSet {
+        let without_key = self.held_by_other.union(self.missing);
+        self.targets
+            .difference(without_key.difference(self.in_doubt))
+    }
+
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
@@ -532,12 +544,7 @@ impl PendingRelease {
             // a quorum may still have our key
             return None;
         }
-        // these nodes did not have our key, and no earlier release of ours can have deleted it
-        let lost_before = self
-            .held_by_other
-            .union(self.missing)
-            .difference(self.in_doubt);
-        let had_key = self.targets.difference(lost_before);
+        let had_key = self.had_key();
         let had_lost = report_to.had_lost || had_key.len() < self.needed;
         let next = self.next_owner.as_ref();
         let without_mark = next.map_or(NodeSet::EMPTY, |it| it.unconfirmed(now, self.targets));

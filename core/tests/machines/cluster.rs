@@ -1924,6 +1924,28 @@ fn a_full_primary_has_a_warning_but_one_with_a_moving_slot_has_none() {
     }
 }
 
+/// `b` lacked our key, and too few replicas have the mark. The repeat follows the slot to `a`, where its answer gets lost.
+#[test]
+fn a_slot_that_moves_does_not_hide_the_loss_of_a_finished_lock() {
+    let mut world = World::halves_with(Replication::new(1), ":0\r\n");
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &format!("{DONE}:1\r\n"));
+    let minute = millis(60_000);
+    world.client.finish(world.now, lock, minute).unwrap();
+    world.sent("b");
+    world.receive("b", "*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n:0\r\n");
+    world.to(1_100);
+    world.sent("b");
+    world.receive("b", &format!("{}:0\r\n", World::moved("a")));
+    assert!(world.sent("a").contains(script::HANDOVER.sha));
+    world.break_off("a");
+    world.to(20_000);
+    let is_loss =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::ExpiredEarlier);
+    assert!(world.events().iter().any(is_loss));
+}
+
 /// The place ends by itself after a second. A caller that asks again and again must not leave more and more releases behind.
 #[test]
 fn a_waiter_that_gave_up_tries_to_leave_the_queue_until_its_place_ends() {
