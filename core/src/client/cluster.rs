@@ -1,7 +1,7 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
 //! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, after `CLUSTERDOWN` or
-//! `NOPERM`, if too few replicas answer, and if a node is idle and the client holds no lock. It asks again, with growing pauses,
+//! `NOPERM`, if too few replicas answer, and if an idle primary has left the cluster. It asks again, with growing pauses,
 //! until it is connected to the primary of each slot. The pause is never shorter than the first one of
 //! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
 //! than another.
@@ -103,13 +103,11 @@ impl CoreClient {
         }
     }
 
-    /// A node is idle, so no redirect would tell the client that it has left the cluster. Asks for the map if it is old. A holder
-    /// does not ask, because the map of a node that is cut off would cost its lock.
-    pub(super) fn want_slots_if_old(&mut self) {
-        let now = self.locks.cx.now;
-        let is_old = self.cluster.map_asked_at + self.config.timing.ping_after <= now;
-        if is_old && !self.locks.table.holds_lock() {
-            self.want_slots(now);
+    /// A primary is idle, so no redirect would tell the client that it has left the cluster. Asks it for its map, only to check
+    /// that. The client does not use this map, because the node may be cut off from the others.
+    pub(super) fn ask_for_membership(&mut self, node: NodeId) {
+        if self.cluster.primaries.contains(node) {
+            self.send_cluster_slots(node, NodeRequest::Membership);
         }
     }
 
@@ -153,10 +151,14 @@ impl CoreClient {
         // if this node has not answered by then, the client asks another one
         cluster.due = now + self.config.timing.refresh.pause(u32::MAX);
         cluster.wanted = false;
+        self.send_cluster_slots(node, NodeRequest::Slots);
+    }
+
+    fn send_cluster_slots(&mut self, node: NodeId, request: NodeRequest) {
         if let Some(link) = self.links.get_mut(node.index()) {
             self.scratch.clear();
             encode::command(&mut self.scratch, &slots_reply::COMMAND);
-            link.session.send(now, NodeRequest::Slots, &self.scratch);
+            link.session.send(self.locks.cx.now, request, &self.scratch);
             self.watch(node);
         }
     }

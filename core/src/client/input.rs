@@ -77,6 +77,12 @@ impl CoreClient {
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
         }
+        if found
+            .own_map
+            .is_some_and(|it| !self.cluster.is_familiar(&it))
+        {
+            self.want_slots(now);
+        }
         if found.map_may_be_old {
             self.cluster.in_trouble.insert(node);
         }
@@ -136,6 +142,8 @@ struct Found {
     may_have_moved: bool,
     /// When `CLUSTER SLOTS` was sent, and its reply, unless that is an error or can't be read.
     slots: Option<(Instant, Option<SlotsReply>)>,
+    /// The reply to [`NodeRequest::Membership`].
+    own_map: Option<SlotsReply>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -193,6 +201,9 @@ impl Reader<'_> {
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
                     None => {}
                 }
+            }
+            Received::Reply(NodeRequest::Membership, value, _) => {
+                self.found.own_map = self.endpoint.and_then(|it| slots_reply::read(value, it));
             }
             Received::Reply(NodeRequest::Slots, value, sent) => {
                 let read = |asked| slots_reply::read(value, asked);

@@ -757,7 +757,7 @@ impl CoreClient {
                 // the answer also shows whether the clock of the server has jumped
                 link.ask_for_time(now);
                 self.watch(node);
-                self.want_slots_if_old();
+                self.ask_for_membership(node);
             }
             LinkDuty::Probe(next) => {
                 link.probe_at = next;
@@ -820,7 +820,7 @@ impl CoreClient {
     fn drop_requests(&mut self, node: NodeId, unanswered: impl Iterator<Item = NodeRequest>) {
         for request in unanswered {
             match request {
-                NodeRequest::Unchecked | NodeRequest::Login => {}
+                NodeRequest::Unchecked | NodeRequest::Login | NodeRequest::Membership => {}
                 NodeRequest::Lock(command) => {
                     self.fail_command(node, command, CommandError::ConnectionLost);
                 }

@@ -67,14 +67,18 @@ impl Cluster {
         map: &SlotsReply,
         has_others: bool,
     ) -> bool {
-        let known = self.ids.intersection(&map.ids).count();
-        // A single known id may be that of the sender, because a removed node keeps its id. So we need two, unless our map has at
-        // most two ids.
-        let is_familiar = known >= 2 || known * 2 >= self.ids.len();
         // the client asks a seed without slots only if its own map may be the wrong one
-        if is_familiar || is_seed && !self.primaries.contains(node) {
+        if self.is_familiar(map) || is_seed && !self.primaries.contains(node) {
             return true;
         }
-        !has_others && (known > 0 || is_seed || self.ignored_maps >= MOST_IGNORED)
+        let knows_a_node = !self.ids.is_disjoint(&map.ids);
+        !has_others && (knows_a_node || is_seed || self.ignored_maps >= MOST_IGNORED)
+    }
+
+    /// Whether a map is that of our cluster. A single known id may be that of the sender, because a removed node keeps its id. So
+    /// we need two, unless our map has at most two ids.
+    pub(crate) fn is_familiar(&self, map: &SlotsReply) -> bool {
+        let known = self.ids.intersection(&map.ids).count();
+        !map.ranges.is_empty() && (known >= 2 || known * 2 >= self.ids.len())
     }
 }

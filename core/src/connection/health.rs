@@ -53,6 +53,8 @@ pub(crate) enum NodeRequest {
     Replicas,
     /// `CLUSTER SLOTS`.
     Slots,
+    /// `CLUSTER SLOTS`, only to learn whether the node still belongs to the cluster.
+    Membership,
     /// A command whose answer does not matter. If `ASKING` fails, for example, the next command fails as well.
     Unchecked,
 }

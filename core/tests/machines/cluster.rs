@@ -647,34 +647,31 @@ fn a_removed_primary_does_not_lead_the_client_to_another_cluster() {
 /// The client sends `b` only heartbeats, which still succeed after `b` has left the cluster.
 #[test]
 fn an_idle_client_notices_that_a_primary_has_left() {
-    let mut world = told_by_a("a1 c3 b2");
-    run_with_maps(&mut world, |_| Some(map_with_ids("a1 c3 b2")));
-    run_during(&mut world, 9_000..20_000, |host| {
-        Some(map_with_ids(if host == "b" { "b9 x8" } else { "a1 c3" }))
-    });
-    assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
-    assert_eq!(world.find("b"), None);
+    for of_b in [World::slots(&[]), map_with_ids("b9 x8")] {
+        let mut world = told_by_a("a1 c3 b2");
+        run_with_maps(&mut world, |_| Some(map_with_ids("a1 c3 b2")));
+        run_during(&mut world, 9_000..20_000, |host| match host {
+            "b" => Some(of_b.clone()),
+            _ => Some(map_with_ids("a1 c3")),
+        });
+        assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
+        assert_eq!(world.find("b"), None);
+    }
 }
 
+/// `a` is cut off, and has missed that `c` has replaced `b`.
 #[test]
-fn a_holder_does_not_ask_for_the_map_because_a_node_is_idle() {
-    let mut world = World::halves();
-    hold_many(&mut world, 1);
-    let mut heartbeats = 0;
-    for millis in (1_000..40_000).step_by(100) {
-        world.to(millis);
-        for (host, name, reply) in [
-            ("a", "TIME", "*2\r\n$1\r\n0\r\n$1\r\n0\r\n"),
-            ("b", "EVALSHA", DONE),
-        ] {
-            for command in commands(world.sent(host).as_bytes()) {
-                assert_eq!(command[0], name, "at {millis} ms");
-                heartbeats += usize::from(name == "TIME");
-                world.receive(host, reply);
-            }
-        }
-    }
-    assert_eq!(heartbeats, 2);
+fn an_idle_client_does_not_use_the_maps_of_its_heartbeats() {
+    let mut world = told_by_a("a1 d4 c3");
+    run_with_maps(&mut world, |_| Some(map_with_ids("a1 d4 c3")));
+    let tried = run_during(&mut world, 9_000..90_000, |host| {
+        Some(map_with_ids(if host == "a" {
+            "a1 d4 b2"
+        } else {
+            "a1 d4 c3"
+        }))
+    });
+    assert!(tried.is_empty(), "{tried:?}");
 }
 
 /// The name of the seed may also stand for other servers. But if the seed refuses the command, the client needs its redirects.
