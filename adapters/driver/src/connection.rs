@@ -53,8 +53,8 @@ pub(crate) struct Transport {
     target: Target,
     newest: NewestPrimary,
     lookups: Lookups,
-    /// How many connections were started.
-    attempts: usize,
+    /// How many connections to the name of the node had failed before the present one; see [`Lookups::rotating`].
+    failures_before: usize,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -128,7 +128,7 @@ impl Transport {
             target,
             newest: NewestPrimary::default(),
             lookups,
-            attempts: 0,
+            failures_before: 0,
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -159,11 +159,9 @@ impl Transport {
         provider: Option<&Provider>,
     ) {
         self.disconnect();
-        if let (Target::Fixed(name), Some(before)) = (&self.target, self.attempts.checked_sub(1)) {
-            // the last server of a seed's name may have answered, but it may be full or have left the cluster
-            self.lookups.note_failure(name, before);
+        if let Target::Fixed(name) = &self.target {
+            self.failures_before = self.lookups.failures_of(name);
         }
-        self.attempts += 1;
         self.conn = Some(conn);
         self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();
@@ -209,6 +207,15 @@ impl Transport {
             Ok(())
         }));
         self.looked = false;
+    }
+
+    /// The core ends the connection, for example because the server is full. In a cluster, the next one begins with the next
+    /// address of the name.
+    pub(crate) fn give_up(&mut self) {
+        self.disconnect();
+        if let Target::Fixed(name) = &self.target {
+            self.lookups.note_failure(name, self.failures_before);
+        }
     }
 
     /// Closes the socket and empties the buffers.

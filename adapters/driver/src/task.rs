@@ -320,7 +320,7 @@ impl Driver {
         match (connections.get_mut(conn.node().index()), output) {
             (Some(connection), Output::Connect(_)) => connection.connect(conn, runtime, provider),
             (Some(connection), Output::Probe(_)) => connection.probe(runtime),
-            (Some(connection), _) => connection.disconnect(),
+            (Some(connection), _) => connection.give_up(),
             (None, _) => {}
         }
     }
