@@ -25,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the end of its job a host tries to read the mark.
 const OUTAGE: Duration = Duration::from_secs(10);
 
+/// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].
+const LATE_MARK: Duration = Duration::from_secs(2);
+
 /// The pause before it tries that again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -552,10 +555,15 @@ impl WaitingHost<'_> {
             if let Some(shortest) = marks.first()
                 && marks.len() + silent.len() >= blocking
             {
+                let mut marks_end = job.doubt(asked, *shortest).marks_end;
+                if let Some(earlier) = self.doubt.as_ref().filter(|_| *shortest <= LATE_MARK) {
+                    // this mark may have been written late, so those of the silent nodes may end before it
+                    marks_end = marks_end.min(earlier.marks_end);
+                }
                 self.doubt = Some(Doubt {
+                    marks_end,
                     has_seen_marks: true,
                     reasons: status.nodes.iter().filter_map(marked_or_unread).collect(),
-                    ..job.doubt(asked, *shortest)
                 });
             } else if silent.len() < blocking {
                 // Too few nodes have the mark. But even a free lock may be a split vote, which another host is about to win.

@@ -1876,6 +1876,30 @@ fn a_waiting_host_sees_a_mark_that_is_written_late() {
     }
 }
 
+/// Node 0 is frozen at the end of the job, so its mark ends after the others. The waiting host reaches only this node until then.
+#[test]
+fn a_late_mark_on_one_node_does_not_hide_that_the_others_have_expired() {
+    for delay in (100..1_000).step_by(50).map(Duration::from_millis) {
+        let world = Hosts::new(3, 0);
+        let [(first, _), (waiting, addresses)] =
+            [1, 2].map(|it| client_with_own_addresses(&world, it));
+        let job = |client: Client| client.job("job").every(8 * SECOND);
+        let clock = world.clone();
+        let done = world.spawn(job(first).run(async move {
+            clock.sleep(3 * SECOND + SECOND / 2).await;
+            clock.freeze(0, SECOND / 2);
+            for address in &addresses[1..] {
+                clock.partition(*address, SECOND);
+            }
+            Ok::<_, Infallible>(())
+        }));
+        pass(&world, delay);
+        let again = world.run(job(waiting).run(async { Ok::<_, Infallible>(()) }));
+        assert_eq!(world.run(done).unwrap(), JobRun::Done(()));
+        assert!(!matches!(again, Ok(JobRun::Done(()))), "{delay:?}");
+    }
+}
+
 /// A host is cut off for longer than its lease, so a second host runs the job too, and marks it. The late mark of the first host
 /// finds that mark.
 #[test]
