@@ -222,7 +222,7 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
         .count();
     let answers = |status: &LockStatus| status.nodes.iter().filter(|it| it.1.is_ok()).count();
     let is_kept = match &now.holder {
-        Holder::Blocked(_) => old_keys > 0,
+        Holder::Blocked(_) => old_keys > 0 || answers(former) < needed,
         Holder::Done(_) => former.may_be_held_by(&Owner::DONE.text(), needed),
         Holder::Free => false,
         Holder::Held { owner, .. } => former.may_be_held_by(owner, needed),
@@ -325,7 +325,11 @@ mod tests {
     fn unlock_fails_if_only_the_last_read_shows_a_holder() {
         let after_silence = |now| why_kept(&of_one_node(Holder::Unknown), &of_one_node(now), 1);
         let (owner, left) = (Bytes::from("owner"), None);
-        for now in [Holder::Held { owner, left }, Holder::Done(Duration::MAX)] {
+        for now in [
+            Holder::Held { owner, left },
+            Holder::Done(Duration::MAX),
+            Holder::Blocked(left),
+        ] {
             assert!(after_silence(now).is_some_and(|it| it.contains("--wait")));
         }
         assert_eq!(after_silence(Holder::Free), None);
