@@ -63,7 +63,8 @@ void quorlock_free(struct quorlock *client);
  * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. Otherwise it returns 0. If so many servers refuse the login that no majority is left,
  * requests for locks fail at once. If an earlier login has succeeded, they first wait for 30 s, because the password may be
- * changing. After a refusal, a new password lets requests wait for the next connection. */
+ * changing. After a refusal, a new password lets requests wait for the next connection. But if the client is already
+ * connecting, requests may fail until that attempt ends. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after quorlock_login or any of the functions below.

@@ -288,12 +288,10 @@ impl CoreClient {
         if link.session.is_ready() {
             link.log_in(now);
             self.watch(node);
-        } else if link.phase != LinkPhase::Shut && is_refused {
+        } else if link.phase == LinkPhase::Waiting && is_refused {
             // the server may accept these; if it has another reason to refuse us, the next handshake shows that again
-            if link.phase == LinkPhase::Waiting {
-                let again = link.fail(now, false, &self.config.timing, &mut self.random);
-                self.link_timers.set(node.index(), again);
-            }
+            let again = link.fail(now, false, &self.config.timing, &mut self.random);
+            self.link_timers.set(node.index(), again);
             self.locks.handle_node(now, node, NodeState::Connecting);
         }
     }

@@ -772,19 +772,6 @@ fn new_credentials_end_the_refusal_of_the_old_ones() {
 }
 
 #[test]
-fn new_credentials_end_a_refusal_while_the_client_connects_again() {
-    let mut wire = Wire::new(with_password(None));
-    wire.connect();
-    wire.receive("-WRONGPASS invalid username-password pair\r\n");
-    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-    wire.to(wire.now + millis(3_000));
-    wire.asked_to_connect();
-    set_fresh_password(&mut wire);
-    let problem = wire.client.problem(wire.now, node(0));
-    assert_eq!(problem, Some(Problem::Connecting));
-}
-
-#[test]
 fn the_refusal_of_old_credentials_fails_no_waiter_if_new_ones_are_untried() {
     let mut wire = Wire::new(with_password(None));
     wire.acquire();
