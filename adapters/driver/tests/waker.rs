@@ -4,12 +4,13 @@
 use core::fmt;
 use core::future::Future;
 use core::net::SocketAddr;
+use core::panic::AssertUnwindSafe;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::Wake;
 use std::thread;
@@ -258,7 +259,7 @@ fn a_waker_that_panics_in_a_cancel_gives_no_false_guard() {
     struct Panics;
     impl Wake for Panics {
         fn wake(self: Arc<Self>) {
-            panic!("a fault of the runtime");
+            resume_unwind(Box::new("a fault of the runtime"));
         }
     }
     let (_runtime, client, mut task, _holder) = start();
@@ -312,9 +313,9 @@ fn a_loss_is_logged_although_the_task_does_not_run_again() {
         let guard = expired(&client, &mut task);
         let log = log_of(|| {
             if guard_first {
-                drop((guard, task))
+                drop((guard, task));
             } else {
-                drop((task, guard))
+                drop((task, guard));
             }
         });
         assert_eq!(log.matches("lock lost").count(), 1, "{log}");
