@@ -103,8 +103,8 @@ impl CoreClient {
         }
     }
 
-    /// A primary is idle, so no redirect would tell the client that it has left the cluster. Asks it for its map, only to check
-    /// that. The client does not use this map, because the node may be cut off from the others.
+    /// If the client locks no keys of a primary, no redirect shows that it has left the cluster. So this asks it for its map, only
+    /// to check that. The client does not use that map, because the node may be cut off from the others.
     pub(super) fn ask_for_membership(&mut self, node: NodeId) {
         if self.cluster.primaries.contains(node) {
             self.send_cluster_slots(node, NodeRequest::Membership);

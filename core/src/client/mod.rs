@@ -781,7 +781,8 @@ impl CoreClient {
         let Some(link) = self.links.get(node.index()) else {
             return;
         };
-        let look_at = self.locks.cx.now + link.first_check(&self.config.timing);
+        let since = link.session.waiting_since().unwrap_or(self.locks.cx.now);
+        let look_at = since + link.first_check(&self.config.timing);
         let set = self.link_timers.get(node.index());
         self.link_timers
             .set(node.index(), set.map_or(look_at, |at| at.min(look_at)));

@@ -336,8 +336,7 @@ impl Link {
             LinkPhase::Handshake => self.handshake_health(now, timing),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
-            LinkPhase::Stalled => self.health(now, timing),
-            LinkPhase::Ready => {
+            LinkPhase::Ready | LinkPhase::Stalled => {
                 // Some answers, such as those to inspections, lack the time. After a long gap, a jump would pass as drift.
                 let read = clock_read.map_or(Instant::NEVER, |at| at.max(self.asked_for_time));
                 match (self.health(now, timing), read + timing.ping_after) {

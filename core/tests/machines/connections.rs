@@ -340,6 +340,46 @@ fn a_client_that_only_inspects_still_reads_the_clock() {
     }
 }
 
+/// Each answer takes 2 s, so the node stays stalled. But it answers, so the client keeps the connection.
+#[test]
+fn a_stalled_client_that_only_inspects_still_reads_the_clock() {
+    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
+    let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+    let reads_clock = (500..16_000).step_by(500).any(|now| {
+        wire.to(at(now));
+        if now > 2_000 {
+            wire.receive("*2\r\n_\r\n:-2\r\n");
+        }
+        let inspect = wire.client.inspect(wire.now, "key", InspectFor::Holder, 0);
+        inspect.unwrap();
+        commands(wire.sent().as_bytes())
+            .iter()
+            .any(|it| it[0] == "TIME")
+    });
+    assert!(reads_clock);
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
+}
+
+#[test]
+fn a_heartbeat_does_not_delay_the_stall_of_a_pending_command() {
+    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
+    let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+    wire.to(at(14_100));
+    let inspect = wire.client.inspect(wire.now, "key", InspectFor::Holder, 0);
+    inspect.unwrap();
+    wire.sent();
+    wire.to(at(15_000));
+    assert!(wire.sent().contains("TIME"));
+    wire.to(at(15_100));
+    assert_eq!(
+        wire.client.problem(wire.now, node(0)),
+        Some(Problem::Silent)
+    );
+}
+
 /// Redis 6.0, for example. Without a reading from the handshake, the client would miss a jump before its first command.
 #[test]
 fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
