@@ -519,7 +519,8 @@ impl Nodes {
     }
 
     /// Records the incarnation of a new connection. If the incarnation has changed, forgets the clock of the old one, and returns
-    /// when its last connection ended.
+    /// when its last connection ended. A quarantine for a wrong clock goes on: a promoted replica lacks the keys that have expired
+    /// early on its primary.
     fn begin_incarnation(
         &mut self,
         now: Instant,
@@ -543,8 +544,6 @@ impl Nodes {
         entry.incarnation = incarnation;
         entry.clock = None;
         entry.is_skewed = false;
-        entry.forced_quarantine = None;
-        entry.suspect_clock = None;
         ended
     }
 

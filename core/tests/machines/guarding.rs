@@ -526,11 +526,15 @@ fn neither_a_new_connection_nor_an_armed_key_ends_the_quarantine_after_a_jump() 
             let arm = world.command(Operation::Arm);
             world.answer(0, &arm, Said::Done);
         }
+        // a failover: the replica is old, but the keys have expired early there too
+        let cause = quarantine(&world, 0).cause;
         if guard == RestartCheck::Strict {
-            let cause = quarantine(&world, 0).cause;
             assert!(matches!(cause, QuarantineCause::Replaced(_)), "{cause:?}");
         } else {
-            assert_eq!(world.set.problem(node(0)), None, "another life");
+            assert!(
+                matches!(cause, QuarantineCause::ClockJumped(_)),
+                "{cause:?}"
+            );
         }
     }
 }
