@@ -203,6 +203,11 @@ impl Locks {
         if !is_pending {
             self.holding(lock.0, Lease::renew);
         }
+        // This renewal has not waited for capacity. So that such calls can't starve automatic renewals, the most urgent one goes too.
+        let waiting = self.cx.renewals.waiting.next(|_| true);
+        if let Some(id) = waiting.and_then(|index| self.table.entries.id_at(index)) {
+            self.holding(id, |lease, cx| lease.renew_or_queue(cx, usize::MAX));
+        }
         Ok(earlier)
     }
 
