@@ -178,9 +178,10 @@ impl Locks {
     /// Renews the lease, which then lasts for `ttl` from now. `Extended` or `ExtendFailed` follows, unless the lock is lost or
     /// ends first. Automatic renewals use the new length from now on. A lease is never shortened.
     ///
-    /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. So it does no harm
-    /// to call this more often than the nodes answer. Returns the number of `Extended` and `ExtendFailed` events of this lock
-    /// that come before the result of this call.
+    /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. But do not call
+    /// this more often than the nodes answer for long: the slowest node then gets no repair, and the lease gets no shorter.
+    ///
+    /// Returns the number of `Extended` and `ExtendFailed` events of this lock that come before the result of this call.
     ///
     /// # Errors
     /// The lock is not held, or no lease can have this length.
