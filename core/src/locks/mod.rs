@@ -178,8 +178,9 @@ impl Locks {
     /// Renews the lease, which then lasts for `ttl` from now. `Extended` or `ExtendFailed` follows, unless the lock is lost or
     /// ends first. Automatic renewals use the new length from now on. A lease is never shortened.
     ///
-    /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. But do not call
-    /// this more often than the nodes answer for long: the slowest node then gets no repair, and the lease gets no shorter.
+    /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. But if you keep
+    /// calling this faster than the nodes answer, the slowest node gets no repair, and a shorter `ttl` does not take effect. And if
+    /// such calls keep more than about 1,000 renewals pending, automatic renewals wait, and their locks may expire.
     ///
     /// Returns the number of `Extended` and `ExtendFailed` events of this lock that come before the result of this call.
     ///
@@ -203,11 +204,6 @@ impl Locks {
         let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_pending);
         if !is_pending {
             self.holding(lock.0, Lease::renew);
-        }
-        // This renewal has not waited for capacity. So that such calls can't starve automatic renewals, the most urgent one goes too.
-        let waiting = self.cx.renewals.waiting.next(|_| true);
-        if let Some(id) = waiting.and_then(|index| self.table.entries.id_at(index)) {
-            self.holding(id, |lease, cx| lease.renew_or_queue(cx, usize::MAX));
         }
         Ok(earlier)
     }

@@ -1062,30 +1062,6 @@ fn a_renewal_that_has_won_does_not_wait_for_capacity_any_more() {
     assert!(commands(&mut world).iter().all(|it| it.to == nodes(&[0])));
 }
 
-/// The caller keeps so many renewals pending that the node never has capacity for the automatic one.
-#[test]
-fn calls_of_extend_do_not_starve_an_automatic_renewal() {
-    let mut world = World::new(1);
-    world.hold();
-    let (long, mut locks) = (Ttl::from_millis(12_000), Vec::new());
-    for number in 0..1_100 {
-        let request = AcquireRequest::new(format!("key {number}"), long);
-        locks.push(world.set.acquire(world.now, request).unwrap());
-        let acquire = world.command(Operation::Acquire);
-        world.answer_all(&acquire, &Said::Done);
-    }
-    let last = locks.pop().unwrap();
-    for lock in locks {
-        world.set.extend(world.now, lock, long).unwrap();
-    }
-    commands(&mut world);
-    run_to(&mut world, 500);
-    assert!(commands(&mut world).is_empty());
-    world.set.extend(world.now, last, long).unwrap();
-    let renewals = commands(&mut world);
-    assert!(renewals.iter().any(|it| it.ttl == ttl(TTL)), "{renewals:?}");
-}
-
 #[test]
 fn a_large_drift_leaves_time_for_a_renewal() {
     let mut config = config(3);
