@@ -111,7 +111,7 @@ struct NodeEntry {
     ended: Option<Instant>,
     /// Earlier incarnations whose votes may still count, and when their last connections ended.
     former: Vec<(RunId, Instant)>,
-    /// The incarnation of the server, to which the following fields belong.
+    /// The incarnation of the server, to which the next three fields belong.
     incarnation: Option<RunId>,
     clock: Option<ServerClock>,
     /// When the client must read the server's clock again before it takes a lock.
@@ -480,8 +480,9 @@ impl Nodes {
         if let Some(entry) = self.entries.get_mut(node.index()) {
             // the clocks of other nodes can end this quarantine early, unless it has a second cause
             let may_end_early = matches!(term.cause, QuarantineCause::ClockApart(_))
-                && entry.forced_quarantine.is_none();
-            entry.suspect_clock = entry.clock.filter(|_| may_end_early);
+                && (entry.forced_quarantine.is_none() || entry.suspect_clock.is_some());
+            let first = entry.suspect_clock.or(entry.clock);
+            entry.suspect_clock = first.filter(|_| may_end_early);
             entry.forced_quarantine = Some(term);
         }
     }
@@ -544,6 +545,9 @@ impl Nodes {
         entry.incarnation = incarnation;
         entry.clock = None;
         entry.is_skewed = false;
+        if entry.forced_quarantine.is_some_and(|it| it.until <= now) {
+            (entry.forced_quarantine, entry.suspect_clock) = (None, None);
+        }
         ended
     }
 

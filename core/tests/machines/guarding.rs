@@ -945,3 +945,42 @@ fn a_replaced_server_is_noticed_after_a_connection_without_info() {
     connect(&mut world, b'b');
     quarantine(&world, 0);
 }
+
+/// Node 0 is slow, so node 1 is suspected. It fails over, and then node 2 agrees with it.
+#[test]
+fn a_suspected_clock_is_still_cleared_after_a_failover() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    for server in [b'a', b'b'] {
+        world.down(1);
+        let info = ServerInfo {
+            clock: Some(clock(&world, HOUR_US)),
+            run_id: RunId::new(&[server; 40]),
+            ..up(9_999)
+        };
+        world.ready_with(1, info);
+    }
+    connect_ahead(&mut world, 2, HOUR_US, 9_999);
+    let votes = [0, 1, 2].map(|it| world.set.problem(node(it)).is_none());
+    assert_eq!(votes, [false, true, true]);
+}
+
+/// Node 2 went down during its quarantine. Long after that, it is back with a new server, whose clock agrees with node 1.
+#[test]
+fn a_quarantine_that_has_ended_does_not_keep_a_new_server_from_clearing_a_clock() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 2, 0, 9_999);
+    let jumped = clock(&world, HOUR_US);
+    world.set.handle_clock(world.now, node(2), jumped);
+    world.down(2);
+    run_to(&mut world, 1_000_000);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    connect_ahead(&mut world, 1, HOUR_US, 9_999);
+    let info = ServerInfo {
+        clock: Some(clock(&world, HOUR_US)),
+        run_id: RunId::new(&[b'b'; 40]),
+        ..up(25)
+    };
+    world.ready_with(2, info);
+    assert_eq!(world.set.problem(node(1)), None);
+}
