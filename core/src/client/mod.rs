@@ -839,8 +839,16 @@ impl CoreClient {
                         link.deferred.pending_waits = 0;
                         core::mem::take(&mut link.deferred.granted)
                     });
-                    for (command, _) in granted.into_iter().flatten() {
-                        self.fail_command(node, command, CommandError::ConnectionLost);
+                    for (command, answer) in granted.into_iter().flatten() {
+                        let answer = match self.config.replication {
+                            // the answer to a handover also says whether the former owner still had the key
+                            Some(it) if command.operation == Operation::HandOver => {
+                                it.judge(answer, 0)
+                            }
+                            _ => Answer::none(command.operation, CommandError::ConnectionLost),
+                        };
+                        self.locks
+                            .handle_answer(self.locks.cx.now, node, command, answer);
                     }
                 }
                 NodeRequest::Slots => self.on_slots(node, Instant::ORIGIN, SlotsReply::default()),

@@ -743,3 +743,18 @@ fn a_lost_answer_to_a_mark_that_waits_for_replicas_does_not_hide_a_loss() {
     world.answer(0, &again, both(Said::HeldByOther(None), Said::Done));
     assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
 }
+
+/// The node has set the mark, and has said that our key was gone. The connection ends while `WAIT` is pending.
+#[test]
+fn a_connection_that_ends_during_wait_does_not_hide_a_loss() {
+    let mut wire = one();
+    let lock = held_by_both(&mut wire);
+    wire.client.finish(wire.now, lock, millis(60_000)).unwrap();
+    wire.sent();
+    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
+    wire.break_off("failover");
+    wire.to(at(20_000));
+    let is_loss =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::ExpiredEarlier);
+    assert!(wire.events().iter().any(is_loss));
+}
