@@ -1023,10 +1023,13 @@ impl Acquisition {
         if !is_current || !round.redirects.follow(to.asking) {
             return None;
         }
-        round.asked.remove(node);
         if round.asked_twice.contains(node) {
-            // an earlier command may have set our key, and that key moves with its slot
+            // An earlier command may have set our key, and that key moves with its slot. The node stays in `asked`, so that the key
+            // is released even if the round never asks the new node.
             round.asked_twice.insert(to.node);
+            round.answered_early.insert(node);
+        } else {
+            round.asked.remove(node);
         }
         let mut group = round.group;
         group.voters = to.node.into();

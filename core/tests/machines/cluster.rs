@@ -2056,3 +2056,22 @@ fn a_round_that_follows_its_slot_takes_its_token_from_the_clock() {
     let acquire = commands(world.sent("a").as_bytes()).remove(0);
     assert!(acquire[9].parse::<u64>().unwrap() >= NOW_US, "{acquire:?}");
 }
+
+/// `b` has granted the lock while it was no voter. It is asked again, and redirects to a node that is not connected yet.
+#[test]
+fn a_key_that_has_moved_to_a_node_that_was_never_asked_is_released() {
+    let mut world = World::halves();
+    let lock = world.acquire("foo", Wait::Try);
+    world.sent("b");
+    want_map(&mut world);
+    tell(&mut world, 1_100, "c");
+    world.sent("b");
+    world.receive("b", &DONE.repeat(2));
+    // this map is from a node that has not heard of the move
+    tell(&mut world, 1_200, "b");
+    assert!(world.sent("b").contains(script::ACQUIRE.sha));
+    world.receive("b", &World::moved("c"));
+    world.client.cancel(world.now, lock);
+    world.connect("c");
+    assert!(world.sent("c").contains(script::RELEASE.sha));
+}
