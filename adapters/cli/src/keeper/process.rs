@@ -150,6 +150,26 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
     serde_json::from_str(&line).ok()
 }
 
+/// Reads all orders that have arrived, and returns whether more can come. `partial` keeps the beginning of the next order.
+///
+/// Of several orders for one signal, only the last counts. Each may cost a search through all processes of the command. So if
+/// signals came faster than that, the keeper would fall behind, and miss its deadline.
+fn read_orders(from: &mut impl BufRead, partial: &mut Vec<u8>) -> (Vec<ToKeeper>, bool) {
+    let mut orders = Vec::new();
+    loop {
+        match from.read_until(b'\n', partial) {
+            Ok(1..) => {}
+            Ok(0) => return (orders, false),
+            Err(error) => return (orders, error.kind() == ErrorKind::WouldBlock),
+        }
+        let order = serde_json::from_slice(&mem::take(partial)).ok();
+        if let Some(ToKeeper::Signal(new)) = order {
+            orders.retain(|it| !matches!(it, ToKeeper::Signal(old) if *old == new));
+        }
+        orders.extend(order);
+    }
+}
+
 fn time_to_kill(process: Pid) -> Duration {
     TIME_TO_KILL + TIME_PER_THREAD * threads(process).unwrap_or(1).saturating_sub(1)
 }
@@ -421,39 +441,35 @@ impl Supervision {
 
     /// Reads and handles the new orders.
     fn follow_orders(&mut self) {
-        loop {
-            match self.orders.read_until(b'\n', &mut self.order) {
-                Ok(1..) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                Ok(0) | Err(_) => {
-                    // `quorlock` has died, so the lease is not renewed any more
-                    self.quorlock = None;
-                    return self.end(self.job.kill_after, &[]);
-                }
-            }
-            match serde_json::from_slice(&self.order) {
-                Ok(ToKeeper::Deadline(Deadline { kill, .. })) if self.ending.is_some() => {
+        let (orders, is_open) = read_orders(&mut self.orders, &mut self.order);
+        for order in orders {
+            match order {
+                ToKeeper::Deadline(Deadline { kill, .. }) if self.ending.is_some() => {
                     self.deadline.kill = self.deadline.kill.min(kill);
                 }
-                Ok(ToKeeper::Deadline(deadline)) => {
+                ToKeeper::Deadline(deadline) => {
                     self.deadline = deadline;
                     self.counted = false;
                 }
-                Ok(ToKeeper::Go) => {
+                ToKeeper::Go => {
                     // the deadline may be over already, for example after Ctrl-Z
                     self.keep_deadline(Moment::now());
                     if let Some(stdin) = self.stdin.take_if(|_| self.ending.is_none()) {
                         self.tree.go(&stdin);
                     }
                 }
-                Ok(ToKeeper::Signal(signal)) => {
+                ToKeeper::Signal(signal) => {
                     if let Some(signal) = Signal::from_named_raw(signal) {
                         self.on_signal(signal);
                     }
                 }
-                Ok(ToKeeper::Start(_)) | Err(_) => {}
+                ToKeeper::Start(_) => {}
             }
-            self.order.clear();
+        }
+        if !is_open {
+            // `quorlock` has died, so the lease is not renewed any more
+            self.quorlock = None;
+            self.end(self.job.kill_after, &[]);
         }
     }
 
@@ -546,5 +562,14 @@ mod tests {
             (TIME_PER_THREAD * 100..TIME_PER_THREAD * 300).contains(&time),
             "{time:?}"
         );
+    }
+
+    #[test]
+    fn a_flood_of_signals_is_handled_once() {
+        let flood =
+            "{\"Signal\":15}\n{\"Signal\":18}\n".repeat(1_000) + "\"Go\"\n{\"Signal\":15}\n";
+        let (orders, is_open) = read_orders(&mut flood.as_bytes(), &mut Vec::new());
+        assert_eq!(format!("{orders:?}"), "[Signal(18), Go, Signal(15)]");
+        assert!(!is_open);
     }
 }
