@@ -77,9 +77,8 @@ impl CoreClient {
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
         }
-        if found
-            .own_map
-            .is_some_and(|it| !self.cluster.is_familiar(&it))
+        if let Some(map) = &found.own_map
+            && !self.cluster.is_familiar(map)
         {
             self.want_slots(now);
         }

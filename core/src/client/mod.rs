@@ -754,7 +754,10 @@ impl CoreClient {
             LinkDuty::Heartbeat => {
                 // the answer also shows whether the clock of the server has jumped
                 link.ask_for_time(now);
-                self.watch(node);
+                // an older command may be pending
+                let since = link.session.waiting_since().unwrap_or(now);
+                let look_at = since + link.first_check(&timing);
+                self.link_timers.set(node.index(), look_at);
                 self.ask_for_membership(node);
             }
             LinkDuty::Probe(next) => {
@@ -781,8 +784,7 @@ impl CoreClient {
         let Some(link) = self.links.get(node.index()) else {
             return;
         };
-        let since = link.session.waiting_since().unwrap_or(self.locks.cx.now);
-        let look_at = since + link.first_check(&self.config.timing);
+        let look_at = self.locks.cx.now + link.first_check(&self.config.timing);
         let set = self.link_timers.get(node.index());
         self.link_timers
             .set(node.index(), set.map_or(look_at, |at| at.min(look_at)));
