@@ -28,7 +28,7 @@ use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::timers::Timers;
 use crate::wire::command::{Command, CommandId, Operation, PING};
-use crate::wire::reply::{Answer, CommandError};
+use crate::wire::reply::{Answer, CommandError, ReleaseReply};
 use crate::wire::server_error::ServerError;
 
 /// Makes a node execute the next command although it does not have the slot yet.
@@ -817,7 +817,7 @@ impl CoreClient {
         self.want_slots_later();
     }
 
-    /// Answers these commands with `ConnectionLost`.
+    /// Tells the senders of these commands that no answer will come.
     fn drop_requests(&mut self, node: NodeId, unanswered: impl Iterator<Item = NodeRequest>) {
         for request in unanswered {
             match request {
@@ -842,11 +842,10 @@ impl CoreClient {
                         core::mem::take(&mut link.deferred.granted)
                     });
                     for (command, answer) in granted.into_iter().flatten() {
+                        // a repeat of the release could not show that the former owner had lost its key
+                        let shows_loss = matches!(answer, Answer::HandOver(Ok((it, _))) if it != ReleaseReply::Released);
                         let answer = match self.config.replication {
-                            // the answer to a handover also says whether the former owner still had the key
-                            Some(it) if command.operation == Operation::HandOver => {
-                                it.judge(answer, 0)
-                            }
+                            Some(it) if shows_loss => it.judge(answer, 0),
                             _ => Answer::none(command.operation, CommandError::ConnectionLost),
                         };
                         self.locks

@@ -21,8 +21,8 @@ use super::reply::{AcquireReply, Answer, ExtendReply, array, integer};
 /// Redis client, send [`encode`](Self::encode) directly after each command that [`is_for`](Self::is_for) names, on the same
 /// connection. With `fsync`, send the [`preceding_wait`](Self::preceding_wait) between them. Then pass the answer to the command
 /// and the [`count`](Self::count) to [`judge`](Self::judge), which returns the vote. If the connection ends before the count
-/// arrives, the answer is [`CommandError::ConnectionLost`](crate::CommandError). But for a handover, pass a count of 0 to `judge`:
-/// its answer also says whether the former owner still had the key.
+/// arrives, the answer is [`CommandError::ConnectionLost`](crate::CommandError). But if the answer to a handover says that the
+/// former owner no longer had the key, pass a count of 0 to `judge`. Then the client reports that loss.
 ///
 /// ```
 /// use quorlock_core::{Replication, commands::{AcquireReply, Answer}};

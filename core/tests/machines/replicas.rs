@@ -758,3 +758,17 @@ fn a_connection_that_ends_during_wait_does_not_hide_a_loss() {
         |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::ExpiredEarlier);
     assert!(wire.events().iter().any(is_loss));
 }
+
+/// The promoted replica may lack the handover, and still have the key of the former owner.
+#[test]
+fn a_handover_whose_wait_has_no_answer_is_no_release() {
+    let mut wire = one();
+    let lock = held_by_both(&mut wire);
+    wire.acquire();
+    wire.client.release(wire.now, lock).unwrap();
+    assert!(wire.sent().contains(script::HANDOVER.sha));
+    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n");
+    wire.break_off("failover");
+    let is_released = |it: &Event| matches!(it, Event::Released(_));
+    assert!(!wire.events().iter().any(is_released));
+}
