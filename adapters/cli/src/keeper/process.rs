@@ -2,7 +2,7 @@
 
 use core::mem;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -152,21 +152,20 @@ fn first_order(orders: &mut BufReader<UnixStream>) -> Option<ToKeeper> {
 
 /// Reads all orders that have arrived, and returns whether more can come. `partial` keeps the beginning of the next order.
 ///
-/// Of several orders for one signal, only the last counts. Each may cost a search through all processes of the command. So if
+/// Of several orders for one signal, only the first counts. Each may cost a search through all processes of the command. So if
 /// signals came faster than that, the keeper would fall behind, and miss its deadline.
 fn read_orders(from: &mut impl BufRead, partial: &mut Vec<u8>) -> (Vec<ToKeeper>, bool) {
-    let mut orders = Vec::new();
+    let (mut orders, mut signals) = (Vec::new(), BTreeSet::new());
     loop {
         match from.read_until(b'\n', partial) {
             Ok(1..) => {}
             Ok(0) => return (orders, false),
             Err(error) => return (orders, error.kind() == ErrorKind::WouldBlock),
         }
-        let order = serde_json::from_slice(&mem::take(partial)).ok();
-        if let Some(ToKeeper::Signal(new)) = order {
-            orders.retain(|it| !matches!(it, ToKeeper::Signal(old) if *old == new));
+        match serde_json::from_slice(&mem::take(partial)) {
+            Ok(ToKeeper::Signal(signal)) if !signals.insert(signal) => {}
+            order => orders.extend(order),
         }
-        orders.extend(order);
     }
 }
 
@@ -569,7 +568,7 @@ mod tests {
         let flood =
             "{\"Signal\":15}\n{\"Signal\":18}\n".repeat(1_000) + "\"Go\"\n{\"Signal\":15}\n";
         let (orders, is_open) = read_orders(&mut flood.as_bytes(), &mut Vec::new());
-        assert_eq!(format!("{orders:?}"), "[Signal(18), Go, Signal(15)]");
+        assert_eq!(format!("{orders:?}"), "[Signal(15), Signal(18), Go]");
         assert!(!is_open);
     }
 }
