@@ -1,6 +1,6 @@
 #![doc = include_str!("../README.md")]
 //!
-//! This crate wraps the clients, requests, guards and jobs of `quorlock-tokio`, and semaphores. Its methods block.
+//! Blocking wrappers for the clients, requests, guards and jobs of `quorlock-tokio`, and for semaphores.
 
 use core::future::pending;
 use core::ops::Deref;

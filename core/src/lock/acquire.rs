@@ -1024,8 +1024,8 @@ impl Acquisition {
             return None;
         }
         if round.asked_twice.contains(node) {
-            // An earlier command may have set our key, and that key moves with its slot. The node stays in `asked`, so that the key
-            // is released even if the round never asks the new node.
+            // An earlier command may have set our key, and that key moves with its slot. The old node stays in `asked`, so that the
+            // key is released even if the round never asks the new node.
             round.asked_twice.insert(to.node);
             round.answered_early.insert(node);
         } else {

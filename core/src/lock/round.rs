@@ -38,7 +38,8 @@ pub(crate) struct Round {
     pub(crate) token_too_low: NodeSet,
     /// Contended nodes that have since reported that the lock is free.
     pub(crate) freed: NodeSet,
-    /// Nodes that answered while they were not voters of this round. If they become voters, they are asked again.
+    /// Nodes that answered while they were not voters of this round, even if they have redirected it since. If they become voters,
+    /// they are asked again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) asked_with_set: NodeSet,
