@@ -127,6 +127,13 @@ struct NodeEntry {
 }
 
 impl NodeEntry {
+    /// Forgets the forced quarantine and its suspect clock, if that quarantine has ended.
+    fn expire_forced_quarantine(&mut self, now: Instant) {
+        if self.forced_quarantine.is_some_and(|it| it.until <= now) {
+            (self.forced_quarantine, self.suspect_clock) = (None, None);
+        }
+    }
+
     /// A node that is being connected.
     fn new() -> Self {
         Self {
@@ -545,9 +552,7 @@ impl Nodes {
         entry.incarnation = incarnation;
         entry.clock = None;
         entry.is_skewed = false;
-        if entry.forced_quarantine.is_some_and(|it| it.until <= now) {
-            (entry.forced_quarantine, entry.suspect_clock) = (None, None);
-        }
+        entry.expire_forced_quarantine(now);
         ended
     }
 

@@ -235,10 +235,10 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return;
         };
-        if let Some(term) = entry.forced_quarantine.filter(|it| it.until > now) {
+        entry.expire_forced_quarantine(now);
+        if let Some(term) = entry.forced_quarantine {
             self.quarantine(node, term);
         } else {
-            (entry.forced_quarantine, entry.suspect_clock) = (None, None);
             self.set_trust(node, Trust::Trusted);
         }
     }
