@@ -835,24 +835,28 @@ impl CoreClient {
                         }
                     }
                 }
-                // the grants that wait for this answer do not count
-                NodeRequest::Replicas => {
-                    let granted = self.links.get_mut(node.index()).map(|link| {
-                        link.deferred.pending_waits = 0;
-                        core::mem::take(&mut link.deferred.granted)
-                    });
-                    for (command, answer) in granted.into_iter().flatten() {
-                        // a repeat of the release could not show that the former owner had lost its key
-                        let shows_loss = matches!(answer, Answer::HandOver(Ok((it, _))) if it != ReleaseReply::Released);
-                        let answer = match self.config.replication {
-                            Some(it) if shows_loss => it.judge(answer, 0),
-                            _ => Answer::none(command.operation, CommandError::ConnectionLost),
-                        };
-                        self.locks
-                            .handle_answer(self.locks.cx.now, node, command, answer);
-                    }
-                }
+                NodeRequest::Replicas => self.drop_deferred_grants(node),
                 NodeRequest::Slots => self.on_slots(node, Instant::ORIGIN, SlotsReply::default()),
+            }
+        }
+    }
+
+    /// The number of replicas will not arrive, so the grants that wait for it do not count.
+    fn drop_deferred_grants(&mut self, node: NodeId) {
+        let Some(link) = self.links.get_mut(node.index()) else {
+            return;
+        };
+        link.deferred.pending_waits = 0;
+        for (command, answer) in core::mem::take(&mut link.deferred.granted) {
+            match (&answer, self.config.replication) {
+                // the former owner had lost its key, and a repeat of the release could not show that
+                (Answer::HandOver(Ok((former, _))), Some(replication))
+                    if *former != ReleaseReply::Released =>
+                {
+                    let (now, answer) = (self.locks.cx.now, replication.judge(answer, 0));
+                    self.locks.handle_answer(now, node, command, answer);
+                }
+                _ => self.fail_command(node, command, CommandError::ConnectionLost),
             }
         }
     }
