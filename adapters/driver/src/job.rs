@@ -25,11 +25,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the end of its job a host tries to read the mark.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].
-const LATE_MARK: Duration = Duration::from_secs(2);
-
 /// The pause before it tries that again.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].
+const LATE_MARK: Duration = Duration::from_secs(2);
 
 /// A job that several hosts start at the same times, and that only one of them runs; see [`Client::job`].
 #[derive(Clone, Debug)]

@@ -24,8 +24,8 @@ use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// How long after the end of the lease a release still waits for a node that can't be reached. By then our key has expired there,
-/// unless the node executes the acquire very late. Even that key expires after one lease. At that time, the client also stops sending
-/// the mark of a job.
+/// unless the node executes the acquire very late. Even that key expires after one lease. When this wait is over, the client also
+/// stops sending the mark of a job.
 const GIVE_UP_AFTER: Duration = Duration::from_mins(1);
 
 /// How long the caller of `finish` waits for the nodes at most, unless `release_timeout` is longer.
