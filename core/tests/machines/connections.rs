@@ -294,14 +294,19 @@ fn a_command_that_is_not_written_yet_cannot_be_overdue() {
     assert_eq!(session.waiting_since(), None);
 }
 
+/// A client that is connected to an old server, and has read its clock.
+fn with_clock(config: Config) -> Wire {
+    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
+    Wire::ready_with(config, &info(&format!("{RUN}\r\n{times}")))
+}
+
 /// The allowance for clock drift grows with the time between two readings. In half an hour it would be longer than a lease.
 #[test]
 fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
     let mut config: Config = config(1);
     config.restart_check = RestartCheck::Uptime;
     config.max_ttl = Ttl::from_millis(1_000);
-    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
-    let mut wire = Wire::ready_with(config, &info(&format!("{RUN}\r\n{times}")));
+    let mut wire = with_clock(config);
     for quarter in 1..=120 {
         wire.to(at(quarter * 15_000));
         assert!(wire.sent().contains("TIME"));
@@ -316,9 +321,8 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
 /// The answer to an inspection has no time. So it must not replace the heartbeat, even if one is always pending.
 #[test]
 fn a_client_that_only_inspects_still_reads_the_clock() {
-    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
     for step in [500, 10_000] {
-        let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+        let mut wire = with_clock(config(1));
         let mut readings = Vec::new();
         for now in (500..50_000).step_by(500) {
             wire.to(at(now));
@@ -343,8 +347,7 @@ fn a_client_that_only_inspects_still_reads_the_clock() {
 /// Each answer takes 2 s, so the node stays stalled. But it answers, so the client keeps the connection.
 #[test]
 fn a_stalled_client_that_only_inspects_still_reads_the_clock() {
-    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
-    let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+    let mut wire = with_clock(config(1));
     let reads_clock = (500..16_000).step_by(500).any(|now| {
         wire.to(at(now));
         if now > 2_000 {
@@ -365,8 +368,7 @@ fn a_stalled_client_that_only_inspects_still_reads_the_clock() {
 
 #[test]
 fn a_heartbeat_does_not_delay_the_stall_of_a_pending_command() {
-    let times = "uptime_in_seconds:9999\r\nserver_time_usec:1700000000000000";
-    let mut wire = Wire::ready_with(config(1), &info(&format!("{RUN}\r\n{times}")));
+    let mut wire = with_clock(config(1));
     wire.to(at(14_100));
     let inspect = wire.client.inspect(wire.now, "key", InspectFor::Holder, 0);
     inspect.unwrap();

@@ -371,21 +371,23 @@ fn a_server_may_take_another_name_after_the_longest_lease() {
     }
 }
 
+/// Node 0 connects to this server, which is armed.
+fn connect_armed(world: &mut World, server: u8) {
+    let state = NodeState::Ready(facts_of(server));
+    world.set.handle_node(world.now, node(0), state);
+    let arm = world.command(Operation::Arm);
+    world.answer(0, &arm, Said::Done);
+}
+
 #[test]
 fn a_server_that_was_armed_elsewhere_waits_for_the_leases_of_the_one_before() {
     let mut world = guarded(1, RestartCheck::Strict);
-    let connect = |world: &mut World, server| {
-        let state = NodeState::Ready(facts_of(server));
-        world.set.handle_node(world.now, node(0), state);
-        let arm = world.command(Operation::Arm);
-        world.answer(0, &arm, Said::Done);
-    };
-    connect(&mut world, b'a');
+    connect_armed(&mut world, b'a');
     assert_eq!(world.set.problem(node(0)), None);
     run_to(&mut world, 50_000);
     world.down(0);
     run_to(&mut world, 60_000);
-    connect(&mut world, b'b');
+    connect_armed(&mut world, b'b');
     let waits = quarantine(&world, 0);
     assert_eq!(waits.cause, QuarantineCause::Replaced(millis(10_000)));
     // other clients may have reached the former server until now
@@ -931,18 +933,12 @@ fn the_quarantine_after_a_jump_outlasts_a_connection_without_info() {
 #[test]
 fn a_replaced_server_is_noticed_after_a_connection_without_info() {
     let mut world = guarded(1, RestartCheck::Strict);
-    let connect = |world: &mut World, server| {
-        let state = NodeState::Ready(facts_of(server));
-        world.set.handle_node(world.now, node(0), state);
-        let arm = world.command(Operation::Arm);
-        world.answer(0, &arm, Said::Done);
-    };
-    connect(&mut world, b'a');
+    connect_armed(&mut world, b'a');
     world.down(0);
     world.ready_with(0, ServerInfo::default());
     run_to(&mut world, 100);
     world.down(0);
-    connect(&mut world, b'b');
+    connect_armed(&mut world, b'b');
     quarantine(&world, 0);
 }
 

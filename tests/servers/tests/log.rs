@@ -158,14 +158,19 @@ fn a_subscriber_that_panics_costs_no_lock() {
     block_on(kept.extend(Duration::from_secs(5))).unwrap();
 }
 
+/// Logs the end of each span on this thread, until the result is dropped.
+fn log_closed_spans() -> tracing::subscriber::DefaultGuard {
+    let log = tracing_subscriber::fmt().with_writer(|| ToLog);
+    let log = log.with_env_filter("info,quorlock_driver::calls=debug");
+    tracing::subscriber::set_default(log.with_span_events(FmtSpan::CLOSE).finish())
+}
+
 /// The span ends after the guard has become the result of the call. A panic at that moment would leak the guard.
 #[test]
 fn a_subscriber_that_panics_at_the_end_of_a_span_leaks_no_guard() {
     let fleet = Fleet::start(1);
     let client = logging_client(fleet.urls());
-    let log = tracing_subscriber::fmt().with_writer(|| ToLog);
-    let log = log.with_env_filter("quorlock_driver::calls=debug");
-    let _log = tracing::subscriber::set_default(log.with_span_events(FmtSpan::CLOSE).finish());
+    let _log = log_closed_spans();
     drop(block_on(client.lock(BREAKS_THE_LOG).acquire()).unwrap());
     assert_eq!(client.metrics().held(), 0);
 }
@@ -175,10 +180,7 @@ fn a_subscriber_that_panics_at_the_end_of_a_span_leaks_no_guard() {
 fn the_span_of_each_call_is_a_child_of_the_span_of_its_caller() {
     let fleet = Fleet::start(1);
     let client = logging_client(fleet.urls());
-    let log = tracing_subscriber::fmt().with_writer(|| ToLog);
-    let log = log.with_env_filter("info,quorlock_driver::calls=debug");
-    let log = log.with_span_events(FmtSpan::CLOSE).finish();
-    let _log = tracing::subscriber::set_default(log);
+    let _log = log_closed_spans();
     let request = |number: u32| tracing::info_span!("request", number).entered();
     let closed = |span: &str| lines_with(&[span, ": close"]).len();
 

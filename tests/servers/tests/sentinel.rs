@@ -464,16 +464,20 @@ fn a_sentinel_without_a_password_accepts_a_client_with_one(plain: &Options) {
     smol::block_on(lock_on(&client, &primary));
 }
 
+/// A client of two sentinels: the `real` one, and a socket on which the test plays the other.
+fn client_with_fake_sentinel(real: &Server) -> (Client, TcpListener) {
+    let fake = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (first, second) = (real.address(), fake.local_addr().unwrap());
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
+    (client_of(&url), fake)
+}
+
 /// If the client asked again at once, a sentinel that restarts would refuse the connection, and the client would log a warning.
 #[test]
 fn a_client_pauses_after_a_sentinel_has_ended_an_old_connection() {
     let primary = Server::start(&Options::new());
     let good = sentinel_of(&primary, 5, &Options::new());
-    let restarting = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (first, second) = (good.address(), restarting.local_addr().unwrap());
-    let _client = client_of(&format!(
-        "redis+sentinel://{first}/orders?sentinel={second}"
-    ));
+    let (_client, restarting) = client_with_fake_sentinel(&good);
     let (mut socket, _) = restarting.accept().unwrap();
     let mut replies = BytesMut::new();
     encode::command(&mut replies, &[b"config-epoch", b"5"]);
@@ -495,11 +499,7 @@ fn a_sentinel_that_always_announces_a_failover_is_asked_once_a_second() {
     let _turn = turn::take();
     let primary = Server::start(&Options::new());
     let good = sentinel_of(&primary, 5, &Options::new());
-    let faulty = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (first, second) = (good.address(), faulty.local_addr().unwrap());
-    let _client = client_of(&format!(
-        "redis+sentinel://{first}/orders?sentinel={second}"
-    ));
+    let (_client, faulty) = client_with_fake_sentinel(&good);
     let switch = format!("orders 127.0.0.1 1 127.0.0.1 {}", primary.port());
     let replies: [&[&[u8]]; 3] = [
         &[b"config-epoch", b"4"],
