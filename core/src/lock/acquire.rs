@@ -341,7 +341,7 @@ impl Acquisition {
         }
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
-        let mut round = Round::new((owner, token), times, group, eligible, cx.nodes.awaited);
+        let mut round = Round::new((owner, token), times, group, eligible, cx.nodes.connecting);
         round.rivalry = rivalry;
         if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
@@ -933,14 +933,14 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // `follow_nodes` asks further nodes only if `trusted` is a quorum, because only then have their clocks been compared with
+        // `choose_nodes` asks further nodes only if `trusted` is a quorum, because only then have their clocks been compared with
         // others. `trusted` has the eligible nodes, and those that we have asked and that have only stalled since.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.eligible.union(stalled.collect());
         let refusers = self.history().refusers(&round, |_| true);
         let declined = refusers.intersection(round.failed).difference(node.into());
-        let fresh = round.follow_nodes(trusted, cx.nodes.awaited, declined);
+        let fresh = round.choose_nodes(trusted, cx.nodes.connecting, declined);
         self.refresh_token(cx, &before, &mut round);
         self.state = State::Acquiring(round);
         if fresh.is_empty() && (round != before || round.decision() == Decision::Lost) {
@@ -956,7 +956,7 @@ impl Acquisition {
             let server_us = cx.nodes.server_us(cx.now).map(|us| cx.distinct_us(us));
             let seen = self.history().counters.highest();
             round.token = cx.config.fencing.propose(seen, server_us);
-            cx.joined_at = cx.now;
+            cx.asked_after_connect_at = cx.now;
         }
     }
 }
@@ -964,14 +964,17 @@ impl Acquisition {
 /// Whether a node has granted the lock, but has gone into quarantine since. The key of another owner may have expired early there.
 fn has_doubtful_grant(cx: &Context, round: &Round, node: NodeId) -> bool {
     // with the strict restart check, a node that has just connected has yet to say whether it is armed
-    round.granted.contains(node) && cx.nodes.is_distrusted(node) && !cx.nodes.awaited.contains(node)
+    round.granted.contains(node)
+        && cx.nodes.is_distrusted(node)
+        && !cx.nodes.connecting.contains(node)
 }
 
 /// Whether a round stays pending although it can't win at present, because it needs nodes whose clocks seem wrong. Nodes that are
 /// still connecting may show that these clocks are right.
 fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
-    let (group, others) = (round.group, cx.nodes.eligible.union(round.awaited));
-    !round.awaited.intersection(cx.nodes.awaited).is_empty()
+    let (group, later) = (round.group, round.to_ask_later);
+    let others = cx.nodes.eligible.union(later);
+    !later.intersection(cx.nodes.connecting).is_empty()
         && !group.suffices_with(others)
         && group.suffices_with(others.union(cx.nodes.with_suspect_clocks()))
 }
@@ -985,7 +988,7 @@ impl Acquisition {
         match &mut self.state {
             State::Acquiring(round) if !round.redirects.any() && round.group != group => {
                 let (before, mut round) = (*round, *round);
-                let to = round.retarget(group, cx.nodes.eligible, cx.nodes.awaited);
+                let to = round.retarget(group, cx.nodes.eligible, cx.nodes.connecting);
                 self.refresh_token(cx, &before, &mut round);
                 self.state = State::Acquiring(round);
                 self.ask(cx, to, false);
@@ -1033,7 +1036,7 @@ impl Acquisition {
         }
         let mut group = round.group;
         group.voters = to.node.into();
-        let fresh = round.retarget(group, cx.nodes.eligible, cx.nodes.awaited);
+        let fresh = round.retarget(group, cx.nodes.eligible, cx.nodes.connecting);
         self.ask(cx, fresh, false);
         Some(self.decide(cx))
     }

@@ -64,7 +64,7 @@ pub(super) const fn needs_more_answers(round: &Round) -> bool {
 
 /// A round has won. Deletes the detached owner's key on the other nodes, because it would block a repair and outlast our release.
 pub(super) fn delete_detached_keys(cx: &mut Context, round: &Round, keys: Keys, detached: Owner) {
-    let reachable = cx.nodes.connected.union(cx.nodes.awaited);
+    let reachable = cx.nodes.connected.union(cx.nodes.connecting);
     let others = round.group.voters.difference(round.granted);
     cx.delete_key(keys, detached, others.intersection(reachable));
 }

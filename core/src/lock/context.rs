@@ -56,7 +56,7 @@ pub(crate) struct Context {
     /// How many rounds have had to wait for nodes that are connecting. Reset when no node is connecting.
     pub(crate) rounds_before_connect: usize,
     /// When a round that had waited for a quorum to connect last asked its nodes.
-    pub(crate) joined_at: Instant,
+    pub(crate) asked_after_connect_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
     /// How long the last round took that won or led to a pause, without its wait for connections.
@@ -97,7 +97,7 @@ impl Context {
             busy: NodeSet::EMPTY,
             waiting_rounds: Backlog::default(),
             rounds_before_connect: 0,
-            joined_at: Instant::ORIGIN,
+            asked_after_connect_at: Instant::ORIGIN,
             commands: VecDeque::new(),
             events: VecDeque::new(),
             round_took: Duration::ZERO,
@@ -131,7 +131,9 @@ impl Context {
     pub(crate) fn learn_from(&mut self, round: &Round) {
         self.nodes
             .note_missed_round(self.now, round.pending().intersection(round.asked));
-        self.round_took = self.now.duration_since(round.started.max(self.joined_at));
+        self.round_took = self
+            .now
+            .duration_since(round.started.max(self.asked_after_connect_at));
     }
 
     /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a slow node.
@@ -218,7 +220,7 @@ impl Context {
         let counted = if self.rounds_before_connect < self.max_unsent() {
             eligible
         } else {
-            eligible.union(self.nodes.awaited)
+            eligible.union(self.nodes.connecting)
         };
         move |group| {
             may_send

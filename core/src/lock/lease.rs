@@ -836,7 +836,7 @@ impl Lease {
         let (fresh, ttl) = (renewal.retarget(to.node, cx.nodes.connected), renewal.ttl);
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
-        if cx.nodes.awaited.contains(to.node) {
+        if cx.nodes.connecting.contains(to.node) {
             // `on_voter_back` asks the node when it is connected; the timer ends this wait
             let pause = cx.config.timing.retry.pause(u32::MAX);
             let at = cx.now + pause.min(longest_pause(cx, ttl));

@@ -25,7 +25,7 @@ pub(crate) struct Round {
     /// The start of the validity, before the first byte is sent.
     pub(crate) started: Instant,
     /// Nodes that will be asked as soon as they and a quorum are connected.
-    pub(crate) awaited: NodeSet,
+    pub(crate) to_ask_later: NodeSet,
     /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it declines and can't have our
     /// key.
     pub(crate) asked: NodeSet,
@@ -117,20 +117,20 @@ pub(crate) enum Vote {
 }
 
 impl Round {
-    /// A round of the nodes in `group`. It chooses the first nodes to ask as in [`follow_nodes`](Self::follow_nodes).
+    /// A round of the nodes in `group`. It chooses the first nodes to ask as in [`choose_nodes`](Self::choose_nodes).
     pub(crate) const fn new(
         (owner, token): (Owner, Option<FencingToken>),
         (started, ends): (Instant, Instant),
         group: Group,
         eligible: NodeSet,
-        awaited: NodeSet,
+        connecting: NodeSet,
     ) -> Self {
         let mut round = Self {
             group,
             owner,
             redirects: Redirects::NONE,
             started,
-            awaited: NodeSet::EMPTY,
+            to_ask_later: NodeSet::EMPTY,
             asked: NodeSet::EMPTY,
             granted: NodeSet::EMPTY,
             contended: NodeSet::EMPTY,
@@ -146,7 +146,7 @@ impl Round {
             ends,
             rivalry: Rivalry::of(started),
         };
-        round.follow_nodes(eligible, awaited, NodeSet::EMPTY);
+        round.choose_nodes(eligible, connecting, NodeSet::EMPTY);
         round
     }
 
@@ -168,21 +168,21 @@ impl Round {
     }
 
     /// Returns the voters to ask now: those in `eligible` that were not asked yet and have not `declined`. Returns none while all
-    /// of `eligible` is less than a quorum. The round keeps waiting for them, and for the `awaited` voters. Other voters that
+    /// of `eligible` is less than a quorum. The round keeps waiting for them, and for the `connecting` voters. Other voters that
     /// were not asked count as failed.
     ///
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.
     ///
     /// A node that may have our key is not asked again. It might execute a command from its broken connection after our release.
-    pub(crate) const fn follow_nodes(
+    pub(crate) const fn choose_nodes(
         &mut self,
         eligible: NodeSet,
-        awaited: NodeSet,
+        connecting: NodeSet,
         declined: NodeSet,
     ) -> NodeSet {
         let unasked = self.group.voters.difference(self.asked.union(declined));
-        let usable = unasked.intersection(eligible.union(awaited));
+        let usable = unasked.intersection(eligible.union(connecting));
         let mut fresh = unasked.intersection(eligible);
         if !fresh.is_empty() && !self.group.suffices_with(eligible) {
             fresh = NodeSet::EMPTY;
@@ -191,7 +191,7 @@ impl Round {
             self.granted = self.granted.intersection(eligible);
         }
         self.asked = self.asked.union(fresh);
-        self.awaited = usable.difference(fresh);
+        self.to_ask_later = usable.difference(fresh);
         self.failed = self.failed.union(unasked).difference(usable);
         fresh
     }
@@ -201,7 +201,7 @@ impl Round {
         &mut self,
         group: Group,
         eligible: NodeSet,
-        awaited: NodeSet,
+        connecting: NodeSet,
     ) -> NodeSet {
         let pending = self.asked.difference(self.answered_early);
         let fresh = group.voters.intersection(eligible).difference(pending);
@@ -211,8 +211,8 @@ impl Round {
         self.answered_early = self.answered_early.difference(fresh);
         self.group = group;
         self.asked = self.asked.union(fresh);
-        self.awaited = group.voters.intersection(awaited);
-        self.failed = group.voters.difference(eligible).difference(awaited);
+        self.to_ask_later = group.voters.intersection(connecting);
+        self.failed = group.voters.difference(eligible).difference(connecting);
         fresh
     }
 
@@ -225,7 +225,7 @@ impl Round {
         if self.answered().contains(node) {
             return;
         }
-        self.awaited.remove(node);
+        self.to_ask_later.remove(node);
         match vote {
             // no `SET` or earlier script can have left our key there
             Vote::FailedWithoutKey
@@ -264,7 +264,10 @@ impl Round {
 
     /// Nodes that may still answer.
     pub(crate) const fn pending(&self) -> NodeSet {
-        let expected = self.asked.union(self.awaited).difference(self.answered());
+        let expected = self
+            .asked
+            .union(self.to_ask_later)
+            .difference(self.answered());
         self.group.voters.intersection(expected)
     }
 
@@ -290,7 +293,7 @@ impl Round {
     pub(crate) const fn expire(&mut self) {
         let answered = self.granted.union(self.contended);
         self.failed = self.group.voters.difference(answered);
-        self.awaited = NodeSet::EMPTY;
+        self.to_ask_later = NodeSet::EMPTY;
     }
 
     /// Why this round has not won. `rejected` nodes refuse our commands permanently.

@@ -84,7 +84,7 @@ impl Locks {
             self.holding(id, |lease, cx| lease.on_voter_back(cx, node));
             self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
         }
-        if self.cx.nodes.awaited.is_empty() {
+        if self.cx.nodes.connecting.is_empty() {
             self.cx.rounds_before_connect = 0;
         }
         self.start_waiting_rounds();

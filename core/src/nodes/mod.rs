@@ -78,7 +78,7 @@ pub(crate) struct Nodes {
     /// Nodes that grant a free lock without a script.
     pub(crate) supports_set: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
-    pub(crate) awaited: NodeSet,
+    pub(crate) connecting: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
     /// set when it answers a pending round or sends a message.
     pub(crate) stragglers: NodeSet,
@@ -149,7 +149,7 @@ impl Nodes {
         let all = NodeSet::first(config.nodes.len());
         Self {
             members: all,
-            awaited: all,
+            connecting: all,
             entries: all.iter().map(|_| NodeEntry::new()).collect(),
             ..Self::default()
         }
@@ -177,7 +177,7 @@ impl Nodes {
             &mut self.responsive,
             &mut self.eligible,
             &mut self.supports_set,
-            &mut self.awaited,
+            &mut self.connecting,
             &mut self.stragglers,
             &mut self.missed_round,
         ];
@@ -636,11 +636,11 @@ impl Nodes {
         };
         let responsive = entry.problem.is_none();
         let eligible = responsive && entry.trust == Trust::Trusted;
-        let awaited = entry.problem == Some(Problem::Connecting)
+        let connecting = entry.problem == Some(Problem::Connecting)
             || responsive && entry.trust == Trust::Arming;
         put(&mut self.responsive, node, responsive);
         put(&mut self.eligible, node, eligible);
-        put(&mut self.awaited, node, awaited);
+        put(&mut self.connecting, node, connecting);
     }
 }
 
