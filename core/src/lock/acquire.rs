@@ -939,8 +939,8 @@ impl Acquisition {
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.eligible.union(stalled.collect());
         let refusers = self.history().refusers(&round, |_| true);
-        let declined = refusers.intersection(round.failed).difference(node.into());
-        let fresh = round.choose_nodes(trusted, cx.nodes.connecting, declined);
+        let refused = refusers.intersection(round.failed).difference(node.into());
+        let fresh = round.choose_nodes(trusted, cx.nodes.connecting, refused);
         self.refresh_token(cx, &before, &mut round);
         self.state = State::Acquiring(round);
         if fresh.is_empty() && (round != before || round.decision() == Decision::Lost) {

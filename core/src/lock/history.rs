@@ -148,7 +148,7 @@ impl History {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Refusals(Vec<LastRefusal>);
 
-/// The last refusal of a node.
+/// The last answer of a node that did not count as a grant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LastRefusal {
     pub(crate) node: NodeId,

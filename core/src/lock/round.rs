@@ -26,13 +26,12 @@ pub(crate) struct Round {
     pub(crate) started: Instant,
     /// Nodes that will be asked as soon as they and a quorum are connected.
     pub(crate) to_ask_later: NodeSet,
-    /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it declines and can't have our
-    /// key.
+    /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it fails and can't have our key.
     pub(crate) asked: NodeSet,
     pub(crate) granted: NodeSet,
     /// Nodes that have voted [`Contended`](Vote::Contended) or [`TokenTooLow`](Vote::TokenTooLow).
     pub(crate) contended: NodeSet,
-    /// Nodes that can't vote, have declined or have timed out, or whose answer was an error or got lost.
+    /// Nodes that can't vote or have timed out, whose answer got lost, or that have refused without being contended.
     pub(crate) failed: NodeSet,
     /// Nodes that refused because their counter of tokens was not below our token.
     pub(crate) token_too_low: NodeSet,
@@ -167,7 +166,7 @@ impl Round {
         }
     }
 
-    /// Returns the voters to ask now: those in `eligible` that were not asked yet and have not `declined`. Returns none while all
+    /// Returns the voters to ask now: those in `eligible` that were not asked yet and have not `refused`. Returns none while all
     /// of `eligible` is less than a quorum. The round keeps waiting for them, and for the `connecting` voters. Other voters that
     /// were not asked count as failed.
     ///
@@ -179,9 +178,9 @@ impl Round {
         &mut self,
         eligible: NodeSet,
         connecting: NodeSet,
-        declined: NodeSet,
+        refused: NodeSet,
     ) -> NodeSet {
-        let unasked = self.group.voters.difference(self.asked.union(declined));
+        let unasked = self.group.voters.difference(self.asked.union(refused));
         let usable = unasked.intersection(eligible.union(connecting));
         let mut fresh = unasked.intersection(eligible);
         if !fresh.is_empty() && !self.group.suffices_with(eligible) {

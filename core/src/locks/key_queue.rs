@@ -60,9 +60,9 @@ pub(super) struct KeyQueues {
     order: u64,
     /// The queues for which the client wants a message when the key is released.
     pub(super) subscribed: BTreeSet<Id>,
-    /// Nodes that have refused a subscription. They get no others before `ask_refusing_at`.
-    pub(super) refusing: NodeSet,
-    pub(super) ask_refusing_at: Instant,
+    /// Nodes that have refused a subscription. They get no others before `subscribe_again_at`.
+    pub(super) cannot_subscribe: NodeSet,
+    pub(super) subscribe_again_at: Instant,
 }
 
 /// The name of the queue for locks of these keys. For several keys, this is a name that no key can have.

@@ -592,7 +592,9 @@ impl Locks {
         };
         match error {
             Some(CommandError::Refused(error)) => self.cx.watch_errors(node, Some(error)),
-            None if self.cx.nodes.refusing.contains(node) => self.cx.watch_errors(node, None),
+            None if self.cx.nodes.with_acquire_error.contains(node) => {
+                self.cx.watch_errors(node, None);
+            }
             Some(_) | None => {}
         }
         let (id, attempt) = (command.sender, command.attempt);

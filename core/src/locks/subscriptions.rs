@@ -78,8 +78,8 @@ impl KeyQueues {
     /// such a node.
     fn subscribe_queue(&mut self, locks: &mut Table, cx: &mut Context, id: Id) -> bool {
         let is_below_limit = self.subscribed.len() < cx.config.limits.channels;
-        if self.ask_refusing_at <= cx.now {
-            self.refusing = NodeSet::EMPTY;
+        if self.subscribe_again_at <= cx.now {
+            self.cannot_subscribe = NodeSet::EMPTY;
         }
         let Some(queue) = self.queues.get_mut(id) else {
             return false;
@@ -91,7 +91,7 @@ impl KeyQueues {
         let voters = cx.group(&keys, cx.nodes.eligible).voters;
         let to = voters
             .intersection(cx.nodes.can_push())
-            .difference(queue.subscribed_on.union(self.refusing));
+            .difference(queue.subscribed_on.union(self.cannot_subscribe));
         if to.is_empty() {
             return false;
         }
@@ -130,7 +130,7 @@ impl KeyQueues {
     /// waits for a key still has this risk.
     pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.can_push().contains(node) {
-            self.refusing.remove(node);
+            self.cannot_subscribe.remove(node);
             for id in self.subscribed.clone() {
                 if self.get(id).is_some_and(|it| it.needs_messages(locks)) {
                     self.subscribe_queue(locks, cx, id);
@@ -148,8 +148,8 @@ impl KeyQueues {
 
     /// A node has refused a subscription. It gets no others for a while.
     pub(super) fn pause_subscriptions(&mut self, now: Instant, node: NodeId) {
-        self.refusing.insert(node);
-        self.ask_refusing_at = now + SUBSCRIBE_AGAIN;
+        self.cannot_subscribe.insert(node);
+        self.subscribe_again_at = now + SUBSCRIBE_AGAIN;
     }
 
     /// A node no longer reports releases of this key. The locks that need its messages try again after a pause.

@@ -85,8 +85,8 @@ pub(crate) struct Nodes {
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
     missed_round_at: Instant,
-    /// Nodes that may have a [`NodeEntry::refusal`].
-    pub(crate) refusing: NodeSet,
+    /// Nodes that may have an [`acquire_error`](NodeEntry::acquire_error).
+    pub(crate) with_acquire_error: NodeSet,
     entries: Vec<NodeEntry>,
     /// When a quarantine ends, or when a node is asked again whether it is armed.
     pub(crate) timers: Timers,
@@ -102,7 +102,7 @@ struct NodeEntry {
     /// The error of the server, if it answered the last renewal or release with one.
     last_error: Option<ServerError>,
     /// The error of [`Warning::Refuses`], and when the node answered an acquire with it.
-    refusal: Option<(ServerError, Instant)>,
+    acquire_error: Option<(ServerError, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
     /// The node has refused a release or the mark of a job. Until this time, it may keep our key or lack the mark.
@@ -224,7 +224,7 @@ impl Nodes {
                 entry.ended = Some(now);
             }
             entry.trust = Trust::Trusted;
-            entry.refusal = None;
+            entry.acquire_error = None;
             entry.message_due = Instant::NEVER;
         }
         put(&mut self.connected, node, connected);
@@ -347,16 +347,20 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
-        let kind = |entry: &NodeEntry| entry.refusal.as_ref().map(|(error, _)| error.kind());
+        let kind = |entry: &NodeEntry| entry.acquire_error.as_ref().map(|(error, _)| error.kind());
         let before = kind(entry);
-        entry.refusal.take_if(|(_, at)| *at + CALM <= now);
+        entry.acquire_error.take_if(|(_, at)| *at + CALM <= now);
         // a permanent error may concern only one key, so it must not hide that the server is full, for example
         if let Some(error) = error
             && (error.kind() == ErrorKind::Transient || kind(entry) != Some(ErrorKind::Transient))
         {
-            entry.refusal = Some((error.clone(), now));
+            entry.acquire_error = Some((error.clone(), now));
         }
-        put(&mut self.refusing, node, entry.refusal.is_some());
+        put(
+            &mut self.with_acquire_error,
+            node,
+            entry.acquire_error.is_some(),
+        );
         before != kind(entry)
     }
 
@@ -383,7 +387,7 @@ impl Nodes {
         if info.in_cluster && config.cluster.is_none() {
             return Some(Warning::InCluster);
         }
-        match &self.entries.get(node.index())?.refusal {
+        match &self.entries.get(node.index())?.acquire_error {
             Some((error, _)) => Some(Warning::Refuses(error.clone())),
             None => (!info.can_kill).then_some(Warning::CannotKill),
         }
