@@ -45,7 +45,7 @@ use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
-use super::round::{Rivalry, Round, RoundAnswer, Vote};
+use super::round::{Round, RoundAnswer, SplitVote, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::cluster::redirect::RedirectTarget;
 use crate::event::AcquireFailure;
@@ -193,8 +193,8 @@ impl Acquisition {
     /// When the acquisition has to act if no answer comes.
     pub(crate) fn next_deadline(&self) -> Instant {
         let own = match &self.state {
-            State::Acquiring(Round { ends, rivalry, .. }) => {
-                rivalry.patience_ends.min(rivalry.next_round_at).min(*ends)
+            State::Acquiring(Round { ends, split, .. }) => {
+                split.patience_ends.min(split.next_round_at).min(*ends)
             }
             State::BackingOff(plan) => plan.at,
             State::Queued(_) => Instant::NEVER,
@@ -214,13 +214,13 @@ impl Acquisition {
                 round.expire();
                 self.lose_round(cx, round)
             }
-            State::Acquiring(round) if round.rivalry.asks_again(cx.now) => {
+            State::Acquiring(round) if round.split.asks_again(cx.now) => {
                 self.start_next_round(cx, round)
             }
             State::Acquiring(ref mut round) => {
                 // nodes without an answer are stragglers
                 cx.nodes.stragglers = cx.nodes.stragglers.union(round.pending());
-                round.rivalry.patience_ends = Instant::NEVER;
+                round.split.patience_ends = Instant::NEVER;
                 self.decide(cx)
             }
             // the lock waits for another one, so its own last round is out of date
@@ -271,9 +271,9 @@ impl Acquisition {
             .last_round
             .as_ref()
             .filter(|_| history.immediate_retries > 0);
-        // An immediate retry keeps the `began` of the lost round, because `token_lead` measures from that time. The validity
+        // An immediate retry keeps the `first_started` of the lost round, because `token_lead` measures from that time. The validity
         // still starts with the new round.
-        let began = retried.map_or(cx.now, |round| round.rivalry.began);
+        let first_started = retried.map_or(cx.now, |round| round.split.first_started);
         if !cx.capacity()(group) {
             // Locks get capacity in the order of `rank`. An immediate retry uses the time at which its request arrived, so that
             // it does not go to the back of the line again.
@@ -294,7 +294,7 @@ impl Acquisition {
             cx.nodes.stragglers = NodeSet::EMPTY;
             cx.nodes.missed_round = NodeSet::EMPTY;
         }
-        self.enter_round(cx, ends, Rivalry::of(began), None)
+        self.enter_round(cx, ends, SplitVote::of(first_started), None)
     }
 
     /// Starts a round that gets the key from another lock of this client, which ends with this release.
@@ -313,7 +313,7 @@ impl Acquisition {
             release.successor = Some(Box::new(place.unwrap_or_default()));
         }
         let ends = cx.round_end(self.request.ttl);
-        self.enter_round(cx, ends, Rivalry::of(cx.now), Some(release))
+        self.enter_round(cx, ends, SplitVote::of(cx.now), Some(release))
     }
 
     /// Draws the owner and the token of a new round, and sends its commands. With a `release`, the round is a handover.
@@ -321,7 +321,7 @@ impl Acquisition {
         &mut self,
         cx: &mut Context,
         ends: Instant,
-        rivalry: Rivalry,
+        split: SplitVote,
         release: Option<PendingRelease>,
     ) -> Next {
         let release = release.map(|release| cx.add_release(release));
@@ -331,7 +331,7 @@ impl Acquisition {
         let group = cx.group(keys, eligible);
         let (mut lead, mut seen) = (Duration::ZERO, None);
         if let Some(history) = &mut self.history {
-            lead = history.token_lead(cx, rivalry);
+            lead = history.token_lead(cx, split);
             history.counters.pass_high_counters(cx, group);
             seen = history.counters.highest();
         }
@@ -342,7 +342,7 @@ impl Acquisition {
         let token = cx.config.fencing.propose(seen, server_us);
         let times = (cx.now, ends);
         let mut round = Round::new((owner, token), times, group, eligible, cx.nodes.connecting);
-        round.rivalry = rivalry;
+        round.split = split;
         if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
         }
@@ -520,7 +520,7 @@ impl Acquisition {
         attempt: u32,
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
-        let has_kept = matches!(&self.state, State::Acquiring(round) if round.rivalry.kept > 0);
+        let has_kept = matches!(&self.state, State::Acquiring(round) if round.split.times_kept > 0);
         let is_current = self.attempt == attempt;
         if let Some(history) = &mut self.history {
             let is_grant = answer == Ok(AcquireReply::Granted);
@@ -640,9 +640,9 @@ impl Acquisition {
         };
         let is_outdated = round.freed.contains(node);
         if let State::Acquiring(round) = &mut self.state
-            && round.rivalry.is_rival(cx.now, left, lease)
+            && round.split.is_rival(cx.now, left, lease)
         {
-            round.rivalry.rival_nodes.insert(node);
+            round.split.rival_nodes.insert(node);
         }
         // the key may be that of our own last round, which does not show that the former holder is gone
         let is_ours =
@@ -691,7 +691,8 @@ impl Acquisition {
     fn on_split_vote(&mut self, cx: &mut Context, mut round: Round, step: SplitStep) -> Next {
         // fair queues decide which of their waiters goes on, and an adoption gives its grants back after each lost round
         let has_place = self.places.is_some() && self.request.wait != Wait::Try;
-        let may_keep = round.rivalry.kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
+        let may_keep =
+            round.split.times_kept < MAX_KEPT && !has_place && self.request.adopts.is_none();
         match step {
             SplitStep::KeepGrants if may_keep => {
                 round.keep_grants(cx.now, cx.config.timing.retry.first);
@@ -735,7 +736,7 @@ impl Acquisition {
         }
         // keeps the grants, and asks again well before the round ends
         let half = cx.now + round.ends.duration_since(cx.now) / 2;
-        round.rivalry.schedule_next_round(at.min(half));
+        round.split.schedule_next_round(at.min(half));
         self.state = State::Acquiring(round);
         Next::Stay
     }
@@ -808,7 +809,7 @@ impl Acquisition {
 
     /// If the round keeps its grants, asks again as soon as the rivals have released enough nodes.
     pub(super) fn ask_if_freed(&mut self, cx: &mut Context, round: Round) -> Next {
-        if round.rivalry.keeps_grants() && round.is_freed(cx.nodes.stragglers_at(cx.now)) {
+        if round.split.keeps_grants() && round.is_freed(cx.nodes.stragglers_at(cx.now)) {
             self.start_next_round(cx, round)
         } else {
             Next::Stay
@@ -821,23 +822,23 @@ impl Acquisition {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;
         };
-        let (ends, rivalry) = if round.decision() == Decision::Won {
+        let (ends, split) = if round.decision() == Decision::Won {
             // The round has won, but a holder must first notice that its key was deleted by hand. The new round gets a new
             // deadline, so the lock starts with a whole lease.
-            (cx.round_end(self.request.ttl), Rivalry::of(cx.now))
+            (cx.round_end(self.request.ttl), SplitVote::of(cx.now))
         } else if self.request.wait == Wait::Try {
             // a single try takes no longer than one round
-            (round.ends, round.rivalry.next())
+            (round.ends, round.split.next())
         } else {
             // with a short lease, the rest of the first round's time may be less than a round trip
-            (cx.round_end(self.request.ttl), round.rivalry.next())
+            (cx.round_end(self.request.ttl), round.split.next())
         };
         round.expire();
         let token = round.token.map(FencingToken::get);
         let history = self.history_mut();
         history.counters.raise(token);
         history.note_round(cx, round);
-        self.enter_round(cx, ends, rivalry, Some(release))
+        self.enter_round(cx, ends, split, Some(release))
     }
 
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted_by_other`), deletes our keys

@@ -7,7 +7,7 @@ use super::contention::Contention;
 use super::context::Context;
 use super::counters::Counters;
 use super::deleted_key::FormerHolder;
-use super::round::{Rivalry, Round};
+use super::round::{Round, SplitVote};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
@@ -119,7 +119,7 @@ impl History {
 
     /// After a token that was too low, the next one is ahead of the servers' time by as long as the lost rounds took. Otherwise, a
     /// client near the nodes could raise the counter each time while our command is on its way.
-    pub(super) fn token_lead(&self, cx: &Context, rivalry: Rivalry) -> Duration {
+    pub(super) fn token_lead(&self, cx: &Context, split: SplitVote) -> Duration {
         if self.immediate_retries == 0
             || self.counters.highest().is_none()
             || self.has_met_own_token()
@@ -128,7 +128,7 @@ impl History {
         }
         // use at most half of the lead that nodes accept, because their clocks differ
         let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
-        cx.now.duration_since(rivalry.began).min(most)
+        cx.now.duration_since(split.first_started).min(most)
     }
 
     /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if a

@@ -54,16 +54,16 @@ pub(crate) struct Round {
     /// When the round is lost if it is still undecided.
     pub(crate) ends: Instant,
     /// What the round knows about other clients that want the lock at the same time.
-    pub(crate) rivalry: Rivalry,
+    pub(crate) split: SplitVote,
 }
 
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Rivalry {
+pub(crate) struct SplitVote {
     /// When the first round since the last pause began. Immediate retries, and rounds that keep their grants, inherit this time.
-    pub(crate) began: Instant,
+    pub(crate) first_started: Instant,
     /// The number of rounds that have kept their grants.
-    pub(crate) kept: u32,
+    pub(crate) times_kept: u32,
     /// Nodes on which a rival has the key. The other contended nodes have a key that is too old for a rival, or have refused for
     /// another reason.
     pub(crate) rival_nodes: NodeSet,
@@ -73,11 +73,11 @@ pub(crate) struct Rivalry {
     pub(crate) next_round_at: Instant,
 }
 
-impl Rivalry {
-    pub(crate) const fn of(began: Instant) -> Self {
+impl SplitVote {
+    pub(crate) const fn of(first_started: Instant) -> Self {
         Self {
-            began,
-            kept: 0,
+            first_started,
+            times_kept: 0,
             rival_nodes: NodeSet::EMPTY,
             patience_ends: Instant::NEVER,
             next_round_at: Instant::NEVER,
@@ -143,7 +143,7 @@ impl Round {
             sent_eval: NodeSet::EMPTY,
             token,
             ends,
-            rivalry: Rivalry::of(started),
+            split: SplitVote::of(started),
         };
         round.choose_nodes(eligible, connecting, NodeSet::EMPTY);
         round

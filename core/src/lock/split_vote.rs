@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::context::Context;
 use super::history::{History, SLOW_NODE};
-use super::round::{Rivalry, Round};
+use super::round::{Round, SplitVote};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Decision;
@@ -43,25 +43,25 @@ pub(crate) enum SplitStep {
     ReleaseGrants,
 }
 
-impl Rivalry {
+impl SplitVote {
     /// What the next round starts with, if it keeps the grants of this round.
     pub(crate) const fn next(self) -> Self {
         Self {
-            kept: self.kept + 1,
-            ..Self::of(self.began)
+            times_kept: self.times_kept + 1,
+            ..Self::of(self.first_started)
         }
     }
 
     /// Whether the owner of a key competes with us. This much of its lease is `left`. Assumes that all clients use leases of the
     /// same length.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
-        left + now.duration_since(self.began) + SAME_TIME >= lease
+        left + now.duration_since(self.first_started) + SAME_TIME >= lease
     }
 
     /// Whether this round has met a rival, and the first round since the last pause began at least `SAME_TIME` ago. Clients near
     /// the nodes settle a split vote sooner.
     fn lasts_long(&self, now: Instant) -> bool {
-        !self.rival_nodes.is_empty() && self.began + SAME_TIME <= now
+        !self.rival_nodes.is_empty() && self.first_started + SAME_TIME <= now
     }
 
     /// Keeps the grants of the round, and asks the other nodes again at this time.
@@ -84,7 +84,7 @@ impl Rivalry {
 
     /// The pause before the next round: as long as the answers took, and longer each time, up to `longest`.
     fn pause(&self, took: Duration, longest: Duration) -> Duration {
-        let pause = took * (1 << self.kept.min(MAX_KEPT));
+        let pause = took * (1 << self.times_kept.min(MAX_KEPT));
         pause.min(longest).max(SHORTEST)
     }
 }
@@ -92,7 +92,7 @@ impl Rivalry {
 impl Round {
     /// The lowest-numbered node on which a rival has the key.
     pub(super) fn first_rival_node(&self) -> Option<NodeId> {
-        self.rivalry.rival_nodes.iter().next()
+        self.split.rival_nodes.iter().next()
     }
 
     /// Whether a node may have become free since we asked it, and a quorum is free now. The `absent` nodes do not count as free.
@@ -102,16 +102,16 @@ impl Round {
 
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
-        if self.rivalry.patience_ends == Instant::NEVER {
+        if self.split.patience_ends == Instant::NEVER {
             let patience = self.took(now, longest) * WAIT_FACTOR;
-            self.rivalry.patience_ends = now + patience.max(SHORTEST);
+            self.split.patience_ends = now + patience.max(SHORTEST);
         }
     }
 
     /// Keeps the grants. Asks the other nodes again when the rivals have had time to release their grants.
     pub(super) fn keep_grants(&mut self, now: Instant, longest: Duration) {
-        let pause = self.rivalry.pause(self.took(now, longest), longest);
-        self.rivalry.schedule_next_round(now + pause);
+        let pause = self.split.pause(self.took(now, longest), longest);
+        self.split.schedule_next_round(now + pause);
     }
 
     /// How long the answers took, at most `longest`: the round may have begun long before its nodes were connected.
@@ -124,7 +124,7 @@ impl Round {
 pub(crate) fn next_step(round: &Round, skipped: NodeSet) -> Option<SplitStep> {
     let group = round.group;
     let taken = round.contended.difference(round.token_too_low);
-    let rivals = taken.intersection(round.rivalry.rival_nodes);
+    let rivals = taken.intersection(round.split.rival_nodes);
     let non_rivals = taken.difference(rivals);
     let is_decided = match round.decision() {
         Decision::Lost => {
@@ -171,14 +171,14 @@ pub(super) fn nodes_to_skip(
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, we may need the vote of a straggler to win. So wait for stragglers that are `known_alive`, until the round
     // is so old that they have probably frozen.
-    let is_alone = round.rivalry.rival_nodes.is_empty() && round.freed.is_empty();
+    let is_alone = round.split.rival_nodes.is_empty() && round.freed.is_empty();
     let may_be_alive = is_early || cx.now < round.started + cx.config.timing.stall_after;
     // Keep our grants where the key of a holder was deleted by hand. If we released them, other waiters would think that this
     // holder had released the lock.
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
     // Two distant rivals may each ignore the straggler where the other has its key. Then both think that they have won the
     // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
-    let lasts_long = round.rivalry.lasts_long(cx.now)
+    let lasts_long = round.split.lasts_long(cx.now)
         && !round.is_freed(cx.nodes.stragglers_at(cx.now).union(round.failed));
     // an adoption may wait for the whole round, because a second adoption would need the slow node too
     let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
@@ -255,7 +255,7 @@ mod tests {
             match letter {
                 'g' => round.count(node, Vote::Granted),
                 'r' => {
-                    round.rivalry.rival_nodes.insert(node);
+                    round.split.rival_nodes.insert(node);
                     round.count(node, Vote::Contended);
                 }
                 'h' => round.count(node, Vote::Contended),
@@ -361,10 +361,10 @@ mod tests {
     #[test]
     fn a_rival_began_at_about_our_time() {
         let lease = Duration::from_secs(10);
-        let rivalry = Rivalry::of(Instant::ORIGIN);
+        let split = SplitVote::of(Instant::ORIGIN);
         let is_rival = |now_ms, age_ms: u64| {
             let now = Instant::ORIGIN + Duration::from_millis(now_ms);
-            rivalry.is_rival(now, Duration::from_millis(10_000 - age_ms), lease)
+            split.is_rival(now, Duration::from_millis(10_000 - age_ms), lease)
         };
         assert!(is_rival(0, 0) && is_rival(0, 100) && is_rival(5, 105));
         assert!(!is_rival(0, 101) && !is_rival(5, 106));
@@ -374,12 +374,12 @@ mod tests {
     #[test]
     fn pauses_grow_up_to_a_limit() {
         let ms = Duration::from_millis;
-        let pauses = [0, 1, 2, 3, 8].map(|kept| {
-            let rivalry = Rivalry {
-                kept,
-                ..Rivalry::of(Instant::ORIGIN)
+        let pauses = [0, 1, 2, 3, 8].map(|times_kept| {
+            let split = SplitVote {
+                times_kept,
+                ..SplitVote::of(Instant::ORIGIN)
             };
-            rivalry.pause(ms(1), ms(5))
+            split.pause(ms(1), ms(5))
         });
         assert_eq!(pauses, [1, 2, 4, 5, 5].map(ms));
     }
