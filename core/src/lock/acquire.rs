@@ -325,7 +325,7 @@ impl Acquisition {
         release: Option<PendingRelease>,
     ) -> Next {
         let release = release.map(|release| cx.add_release(release));
-        let owner = cx.next_owner();
+        let owner = cx.new_owner();
         let keys = &self.request.keys;
         let eligible = cx.nodes.eligible;
         let group = cx.group(keys, eligible);
@@ -469,9 +469,9 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
         };
         let has_failed = match answer {
-            // A success counts only if the node is still in `supports_set`. It may have left since we asked, by permanently
+            // A success counts only if the node is still in `needs_no_script`. It may have left since we asked, by permanently
             // refusing a `TIME` of any lock. Then we ask it by script.
-            Ok(is_done) => !is_done || !cx.nodes.supports_set.contains(node),
+            Ok(is_done) => !is_done || !cx.nodes.needs_no_script.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
         if let State::Acquiring(round) = &mut self.state
@@ -506,7 +506,7 @@ impl Acquisition {
             {
                 let waited = cx.now.duration_since(self.requested).as_micros();
                 let since = server_us.saturating_sub(u64::try_from(waited).unwrap_or(u64::MAX));
-                places.queue.waiter = Some(WaiterId::new(since, cx.next_owner()));
+                places.queue.waiter = Some(WaiterId::new(since, cx.new_owner()));
             }
             places.nodes = places.nodes.union(on);
         }
@@ -600,7 +600,7 @@ impl Acquisition {
                 if self
                     .history_mut()
                     .counters
-                    .follow(cx, node, counter, pending)
+                    .raise_or_ignore(cx, node, counter, pending)
                 {
                     (Vote::TokenTooLow, Problem::TokenTooLow)
                 } else {

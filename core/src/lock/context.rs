@@ -108,7 +108,7 @@ impl Context {
         })
     }
 
-    pub(crate) fn next_owner(&mut self) -> Owner {
+    pub(crate) fn new_owner(&mut self) -> Owner {
         self.owners += 1;
         self.owner(self.owners)
     }

@@ -17,7 +17,7 @@ pub(super) struct Counters {
     /// The next token must be above this.
     highest: Option<u64>,
     /// For an adoption, the token of the detached owner. `highest` never falls below it.
-    floor: Option<u64>,
+    detached_token: Option<u64>,
     /// The counters far ahead of the clocks that nodes have reported since the last pause, the highest first.
     ahead: Vec<(NodeId, u64)>,
     /// Since the last pause, the lock has retried with a lower token.
@@ -25,11 +25,11 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// No node has reported its counter yet. All tokens will be above `floor`.
-    pub(super) const fn new(floor: Option<u64>) -> Self {
+    /// No node has reported its counter yet. All tokens will be above `detached_token`.
+    pub(super) const fn new(detached_token: Option<u64>) -> Self {
         Self {
-            highest: floor,
-            floor,
+            highest: detached_token,
+            detached_token,
             ahead: Vec::new(),
             was_lowered: false,
         }
@@ -49,7 +49,7 @@ impl Counters {
     /// counter instead. It ignores only a counter that is far ahead of the clocks, and only in two cases. Either the token of the
     /// `pending` round already exceeds the `high_counter`. Or there is no such round or no `high_counter`, and we have lowered
     /// our token since the last pause.
-    pub(super) fn follow(
+    pub(super) fn raise_or_ignore(
         &mut self,
         cx: &Context,
         node: NodeId,
@@ -78,9 +78,9 @@ impl Counters {
     pub(super) fn lower(&mut self, cx: &Context, token: Option<FencingToken>) -> bool {
         let server_us = cx.nodes.server_us(cx.now);
         let is_possible =
-            !self.was_lowered && cx.config.fencing.propose(self.floor, server_us) < token;
+            !self.was_lowered && cx.config.fencing.propose(self.detached_token, server_us) < token;
         if is_possible {
-            (self.highest, self.was_lowered) = (self.floor, true);
+            (self.highest, self.was_lowered) = (self.detached_token, true);
         }
         is_possible
     }
@@ -114,6 +114,6 @@ impl Counters {
         let limit = must_exceed.saturating_add(longest_lead(cx.config.max_ttl));
         // also use `highest`: it has our own granted tokens, and the counters that are no longer far ahead of the clocks
         let known = counters.chain(self.highest).filter(|it| *it <= limit);
-        known.chain(self.floor).max()
+        known.chain(self.detached_token).max()
     }
 }

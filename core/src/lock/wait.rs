@@ -355,7 +355,7 @@ impl Acquisition {
 
     /// Whether the lock can let other clients go first until this time. The pause may take at most a quarter of the time from its
     /// request to its deadline.
-    pub(crate) fn can_yield(&self, now: Instant, until: Instant) -> bool {
+    pub(crate) fn can_give_head_start(&self, now: Instant, until: Instant) -> bool {
         let latest = self.requested + until.duration_since(now) * 4;
         now < until && self.waits_in_client() && latest <= self.request.wait.deadline()
     }

@@ -41,7 +41,7 @@ pub(super) struct KeyQueue {
     /// When this client has had the key for long enough. It is set only if the client has rivals.
     pub(super) turn_ends: Option<Instant>,
     /// After its turn, this client gives the others a head start until this time.
-    pub(super) yields_until: Instant,
+    pub(super) head_start_ends: Instant,
     /// What the last lock at the front has learned about other clients.
     pub(super) contention: Contention,
     /// Nodes that send a message when the key is released.
@@ -107,7 +107,7 @@ impl KeyQueue {
     /// Lets the other clients go first, until `head_start`.
     pub(super) const fn end_turn(&mut self, head_start: Instant) {
         (self.handovers, self.turn_ends) = (0, None);
-        self.yields_until = head_start;
+        self.head_start_ends = head_start;
         // A client that has won often expects no rivals, and asks right after each message. Two such clients would starve all
         // others, so expect many rivals again.
         self.contention = Contention::MOST;
@@ -117,7 +117,7 @@ impl KeyQueue {
     fn stays_until(&self) -> Instant {
         self.turn_ends
             .unwrap_or(Instant::ORIGIN)
-            .max(self.yields_until)
+            .max(self.head_start_ends)
     }
 
     /// Removes the lock that waits at this position.
@@ -167,7 +167,7 @@ impl KeyQueues {
                 handovers: 0,
                 has_rivals: false,
                 turn_ends: None,
-                yields_until: Instant::ORIGIN,
+                head_start_ends: Instant::ORIGIN,
                 contention: Contention::NONE,
                 subscribed_on: NodeSet::EMPTY,
                 subscribers: BTreeSet::new(),

@@ -429,7 +429,7 @@ impl Locks {
             // the node has refused `TIME`, so ask it by script: the script also calls `TIME`, and its error has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
                 if error.kind() == ErrorKind::Permanent {
-                    self.cx.nodes.supports_set.remove(node);
+                    self.cx.nodes.needs_no_script.remove(node);
                 }
                 let answer = Err(CommandError::Refused(error));
                 self.on_vote(node, id, RoundAnswer::RaiseCounter(answer));

@@ -45,10 +45,10 @@ impl Locks {
         let Some(next) = queue.advance(&mut self.table) else {
             return self.queues.tidy(&self.table, &self.cx, queue_id);
         };
-        let (now, until) = (self.cx.now, queue.yields_until);
+        let (now, until) = (self.cx.now, queue.head_start_ends);
         let lock = self.table.get(next).acquisition;
-        let yields = lock.is_some_and(|lock| lock.can_yield(now, until));
-        if let Some(at) = yields.then_some(until).or(at) {
+        let pauses = lock.is_some_and(|lock| lock.can_give_head_start(now, until));
+        if let Some(at) = pauses.then_some(until).or(at) {
             self.table.acquiring(next, |lock| lock.pause_until(at));
         } else {
             queue.handovers = 0;
@@ -98,7 +98,7 @@ impl Locks {
             // No other client can win if the next lock asks right behind the release. So the turn goes on if that lock has no
             // time for a head start. After `max_handovers` handovers, the next lock pauses even if it has no time for that.
             let waiter = next.and_then(|next| self.table.get(next).acquisition);
-            if is_last || waiter.is_none_or(|it| it.can_yield(now, until)) {
+            if is_last || waiter.is_none_or(|it| it.can_give_head_start(now, until)) {
                 queue.end_turn(until);
                 self.cx.start_release(release);
                 return self.call_next(queue_id, Some(until));

@@ -76,7 +76,7 @@ pub(crate) struct Nodes {
     /// Nodes that may be asked for new locks.
     pub(crate) eligible: NodeSet,
     /// Nodes that grant a free lock without a script.
-    pub(crate) supports_set: NodeSet,
+    pub(crate) needs_no_script: NodeSet,
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) connecting: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
@@ -176,7 +176,7 @@ impl Nodes {
             &mut self.connected,
             &mut self.responsive,
             &mut self.eligible,
-            &mut self.supports_set,
+            &mut self.needs_no_script,
             &mut self.connecting,
             &mut self.stragglers,
             &mut self.missed_round,
@@ -327,7 +327,7 @@ impl Nodes {
         let error = error.and_then(CommandError::server);
         if error.is_some_and(|it| it.kind() == ErrorKind::Permanent) {
             // The user may have lost the permission for scripts. Then `SET` would grant locks that it can't renew or release.
-            self.supports_set.remove(node);
+            self.needs_no_script.remove(node);
         }
         if let Some(entry) = self.entries.get_mut(node.index())
             && entry.last_error.as_ref() != error
@@ -410,7 +410,7 @@ impl Nodes {
                 is_recent && token.get() <= clock.at_least(now) + lead
             })
         };
-        let nodes = nodes.intersection(self.supports_set).iter();
+        let nodes = nodes.intersection(self.needs_no_script).iter();
         nodes
             .filter(|node| token.is_none_or(|token| takes(token, *node)))
             .collect()

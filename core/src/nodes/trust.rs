@@ -37,12 +37,12 @@ impl Nodes {
         };
         let is_strict = config.restart_check == RestartCheck::Strict;
         let in_cluster = info.in_cluster || config.cluster.is_some();
-        let supports_set = !in_cluster
+        let needs_no_script = !in_cluster
             && !is_strict
             && config.fairness == Fairness::Off
             && config.replication.is_none();
         let can_take = info.can_kill && info.can_raise_scores;
-        put(&mut self.supports_set, node, supports_set && can_take);
+        put(&mut self.needs_no_script, node, needs_no_script && can_take);
         let replaced = self.begin_incarnation(now, config, node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
