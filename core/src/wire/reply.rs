@@ -212,62 +212,51 @@ impl TimedAnswer {
 /// Reads a reply that is no error.
 fn read_result(operation: Operation, reply: Value<'_>) -> Option<TimedAnswer> {
     let mut server_us = None;
-    let answer = match (operation, reply) {
-        (Operation::Clock, reply) => {
+    // most scripts return `{code, value, µs of the server's clock}`
+    let mut code_and_value = || {
+        let [code, value, us] = integers(reply)?;
+        server_us = u64::try_from(us).ok();
+        Some((code, value))
+    };
+    let is_push = matches!(reply, Value::Push(_));
+    let answer = match operation {
+        Operation::Acquire => Answer::Acquire(Ok(acquire_reply(code_and_value()?)?)),
+        Operation::Arm => Answer::Arm(Ok(arm_reply(code_and_value()?)?)),
+        Operation::Clock => {
             server_us = Some(read_time(reply)?);
             Answer::Clock(Ok(()))
         }
-        (Operation::RaiseCounter, Value::Integer(changed)) => {
-            Answer::RaiseCounter(Ok(changed == 1))
+        Operation::Extend => Answer::Extend(Ok(extend_reply(code_and_value()?)?)),
+        Operation::HandOver => {
+            let [code, value, us, released] = integers(reply)?;
+            server_us = u64::try_from(us).ok();
+            let acquired = acquire_reply((code, value))?;
+            Answer::HandOver(Ok((release_reply(released)?, acquired)))
         }
-        (Operation::Inspect, Value::Array(mut items)) => {
-            Answer::Inspect(Ok(stored_lock(items.next()?, items.next()?)?))
-        }
-        (Operation::Release, Value::Integer(code)) => Answer::Release(Ok(release_reply(code)?)),
-        (Operation::Release, Value::Array(codes)) => {
+        Operation::Inspect => Answer::Inspect(Ok(stored_lock(array(reply)?)?)),
+        Operation::RaiseCounter => Answer::RaiseCounter(Ok(integer(reply)? == 1)),
+        Operation::Release => {
             // of several keys, one with another owner matters more than one that is gone
-            let code = codes.map(integer).min().flatten();
+            let code = integer(reply).or_else(|| array(reply)?.map(integer).min()?);
             Answer::Release(Ok(release_reply(code?)?))
         }
-        (Operation::Set, Value::Simple(b"OK")) => Answer::Set(Ok(true)),
-        (Operation::Set, Value::Null) => Answer::Set(Ok(false)),
-        (Operation::Subscribe, Value::Push(_)) => Answer::Subscribe(Ok(())),
-        (Operation::Unsubscribe, Value::Push(_)) => Answer::Unsubscribe(Ok(())),
-        (_, Value::Array(items)) => return read_script(operation, items),
-        _ => return None,
+        Operation::Repair => Answer::Repair(Ok(acquire_reply(code_and_value()?)?)),
+        Operation::Set if matches!(reply, Value::Simple(b"OK")) => Answer::Set(Ok(true)),
+        Operation::Set if matches!(reply, Value::Null) => Answer::Set(Ok(false)),
+        Operation::Subscribe if is_push => Answer::Subscribe(Ok(())),
+        Operation::Unsubscribe if is_push => Answer::Unsubscribe(Ok(())),
+        Operation::Set | Operation::Subscribe | Operation::Unsubscribe => return None,
     };
     Some(TimedAnswer { answer, server_us })
 }
 
-/// Reads the reply of a script: `{code, value, µs of the server's clock}`. A handover adds the code of the release.
-fn read_script(operation: Operation, mut items: Items<'_>) -> Option<TimedAnswer> {
-    let mut next = || items.next().and_then(integer);
-    let (code, value, server_us) = (next()?, next()?, next()?);
-    let released = items.next();
-    if items.next().is_some() || released.is_some() != (operation == Operation::HandOver) {
-        return None;
+/// Reads an array of exactly `N` integers.
+fn integers<const N: usize>(reply: Value<'_>) -> Option<[i64; N]> {
+    let (mut items, mut numbers) = (array(reply)?, [0; N]);
+    for number in &mut numbers {
+        *number = integer(items.next()?)?;
     }
-    let answer = match operation {
-        Operation::Acquire => Answer::Acquire(Ok(acquire_reply(code, value)?)),
-        Operation::Arm => Answer::Arm(Ok(arm_reply(code, value)?)),
-        Operation::Extend => Answer::Extend(Ok(extend_reply(code, value)?)),
-        Operation::HandOver => {
-            let released = release_reply(integer(released?)?)?;
-            Answer::HandOver(Ok((released, acquire_reply(code, value)?)))
-        }
-        Operation::Repair => Answer::Repair(Ok(acquire_reply(code, value)?)),
-        Operation::Clock
-        | Operation::RaiseCounter
-        | Operation::Inspect
-        | Operation::Release
-        | Operation::Set
-        | Operation::Subscribe
-        | Operation::Unsubscribe => return None,
-    };
-    Some(TimedAnswer {
-        answer,
-        server_us: u64::try_from(server_us).ok(),
-    })
+    items.next().is_none().then_some(numbers)
 }
 
 /// Reads the reply to `TIME`: seconds and microseconds. Returns microseconds since 1970.
@@ -294,7 +283,8 @@ fn bulk(value: Value<'_>) -> Option<&[u8]> {
     Some(text)
 }
 
-fn stored_lock(owner: Value<'_>, left: Value<'_>) -> Option<StoredLock> {
+fn stored_lock(mut items: Items<'_>) -> Option<StoredLock> {
+    let (owner, left) = (items.next()?, items.next()?);
     let owner = if owner == Value::Null {
         None
     } else {
@@ -313,7 +303,7 @@ const fn release_reply(code: i64) -> Option<ReleaseReply> {
     }
 }
 
-fn acquire_reply(code: i64, value: i64) -> Option<AcquireReply> {
+fn acquire_reply((code, value): (i64, i64)) -> Option<AcquireReply> {
     Some(match code {
         1 => AcquireReply::Granted,
         0 => AcquireReply::HeldByOther(lease_left(value)),
@@ -326,7 +316,7 @@ fn acquire_reply(code: i64, value: i64) -> Option<AcquireReply> {
     })
 }
 
-fn extend_reply(code: i64, value: i64) -> Option<ExtendReply> {
+fn extend_reply((code, value): (i64, i64)) -> Option<ExtendReply> {
     match code {
         1 => Some(ExtendReply::Extended),
         0 => Some(ExtendReply::Missing),
@@ -335,7 +325,7 @@ fn extend_reply(code: i64, value: i64) -> Option<ExtendReply> {
     }
 }
 
-fn arm_reply(code: i64, value: i64) -> Option<ArmReply> {
+fn arm_reply((code, value): (i64, i64)) -> Option<ArmReply> {
     match code {
         1 => Some(ArmReply::Armed),
         -1 => Some(ArmReply::Quarantined(Duration::from_millis(unsigned(
