@@ -645,30 +645,17 @@ impl CoreClient {
         let Some(link) = link.filter(|link| link.session.is_ready()) else {
             return Err(Problem::Connecting);
         };
-        // New acquires may use only half of the limit, to leave capacity for their releases. Some commands are always sent: releases,
-        // renewals and repairs (a held lock must not expire because of other locks), the `ZADD` after a `SET`, and subscriptions
-        // (which have their own limit).
-        let has_right_of_way = command.id.release.is_some()
-            || matches!(
-                operation,
-                Operation::RaiseCounter
-                    | Operation::Extend
-                    | Operation::Release
-                    | Operation::Repair
-                    | Operation::Subscribe
-                    | Operation::Unsubscribe
-            );
-        if !has_right_of_way
+        // New acquires may use only half of the limit, to leave capacity for their releases. A handover may include a release.
+        let rules = operation.rules();
+        if !rules.ignores_limit
+            && command.id.release.is_none()
             && let Some(excess) = link.session.in_flight().checked_sub(limit / 2)
             && excess >= self.locks.cx.uncounted_on(node)
         {
             return Err(Problem::Overloaded);
         }
         let was_idle = link.session.in_flight() == 0;
-        if matches!(
-            operation,
-            Operation::Acquire | Operation::RaiseCounter | Operation::HandOver
-        ) {
+        if rules.raises_counter {
             link.pad_counters(now, &self.config);
         }
         if command.asking {

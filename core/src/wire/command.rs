@@ -159,6 +159,35 @@ pub enum Operation {
     Unsubscribe,
 }
 
+/// How a connection treats the commands of one [`Operation`].
+#[derive(Clone, Copy)]
+pub(crate) struct SendRules {
+    /// The command is sent even to an overloaded node. A held lock must not expire or stay behind because of other locks, a `ZADD`
+    /// must follow its `SET`, and subscriptions have their own limit.
+    pub(crate) ignores_limit: bool,
+    /// The command may raise a token counter.
+    pub(crate) raises_counter: bool,
+    /// With [`Replication`](crate::Replication), the result counts only if replicas have it.
+    pub(crate) needs_replicas: bool,
+}
+
+impl Operation {
+    pub(crate) const fn rules(self) -> SendRules {
+        let (ignores_limit, raises_counter, needs_replicas) = match self {
+            Self::Acquire | Self::HandOver => (false, true, true),
+            Self::Arm | Self::Clock | Self::Inspect | Self::Set => (false, false, false),
+            Self::Extend | Self::Repair => (true, false, true),
+            Self::RaiseCounter => (true, true, false),
+            Self::Release | Self::Subscribe | Self::Unsubscribe => (true, false, false),
+        };
+        SendRules {
+            ignores_limit,
+            raises_counter,
+            needs_replicas,
+        }
+    }
+}
+
 /// How to encode a command for one node; see [`Locks::options`](crate::commands::Locks::options).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeOptions {

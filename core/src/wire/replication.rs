@@ -62,10 +62,7 @@ impl Replication {
     /// Whether replicas must have the result of this operation.
     #[must_use]
     pub const fn is_for(self, operation: Operation) -> bool {
-        matches!(
-            operation,
-            Operation::Acquire | Operation::Extend | Operation::HandOver | Operation::Repair
-        )
+        operation.rules().needs_replicas
     }
 
     /// With `fsync`, the `WAIT` that must come directly before the `WAITAOF`. Its answer does not matter. It may take half of the
