@@ -212,10 +212,10 @@ impl CoreClient {
         self.locks.cx.nodes.last_error(node)
     }
 
-    /// See [`Locks::is_queued`].
+    /// Whether a lock waits because another lock of this client wants or holds its key, or exactly the same keys.
     #[must_use]
     pub fn is_queued(&self, lock: LockId) -> bool {
-        self.locks.is_queued(lock)
+        self.locks.table.is_queued(lock.0)
     }
 
     /// Returns true from the grant of a lock until you end the lock, even if the lock was lost meanwhile. If you end the lock or
@@ -232,10 +232,12 @@ impl CoreClient {
         self.locks.table.is_acquiring()
     }
 
-    /// See [`Locks::holds_any`].
+    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, nor a single try or an adoption
+    /// that has overtaken a waiter of this client.
     #[must_use]
     pub fn holds_any(&self, keys: &Keys) -> bool {
-        self.locks.holds_any(keys)
+        let Locks { queues, table, .. } = &self.locks;
+        keys.iter().any(|key| queues.is_granted(table, key))
     }
 
     /// Says what an attempt to connect is waiting for, such as "the name server did not answer in time". If the attempt reaches

@@ -52,7 +52,7 @@ pub(super) struct KeyQueue {
 
 /// The queues of all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct KeyQueues {
+pub(crate) struct KeyQueues {
     /// The timer of a queue ends its subscription when no lock needs it any more.
     pub(super) queues: Slab<KeyQueue>,
     pub(super) by_key: BTreeMap<Bytes, Id>,
@@ -143,6 +143,13 @@ impl KeyQueue {
 }
 
 impl KeyQueues {
+    /// Whether the first lock for this key was granted.
+    pub(crate) fn is_granted(&self, locks: &Table, key: &[u8]) -> bool {
+        let queue = self.find(key).and_then(|id| self.get(id));
+        let front = queue.map_or_else(|| locks.alone_with(key), |queue| queue.front);
+        front.is_some_and(|front| locks.is_granted(front))
+    }
+
     pub(super) fn get(&self, queue: Id) -> Option<&KeyQueue> {
         self.queues.get(queue)
     }

@@ -32,7 +32,7 @@ use table::{Lock, Table};
 use crate::config::{Config, ConfigError};
 use crate::event::{Closed, Event, ExtendFailed, Extended, LeaseLostCause, LockId};
 use crate::keys::Keys;
-use crate::lock::acquire::{Acquisition, Next, State};
+use crate::lock::acquire::{Acquisition, Next};
 use crate::lock::context::Context;
 use crate::lock::lease::Lease;
 use crate::lock::release::PendingRelease;
@@ -80,7 +80,7 @@ const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 pub struct Locks {
     pub(crate) cx: Context,
     pub(crate) table: Table,
-    queues: KeyQueues,
+    pub(crate) queues: KeyQueues,
     latches: Latches,
     inspections: Inspections,
     pub(crate) closing: Closing,
@@ -329,7 +329,7 @@ impl Locks {
         }
         // waiting locks first, so that none of them reaches the front of its queue
         let mut ids = self.table.entries.ids();
-        ids.sort_by_key(|id| !self.is_queued(LockId(*id)));
+        ids.sort_by_key(|id| !self.table.is_queued(*id));
         for id in ids {
             self.holding(id, Lease::expire);
             self.acquiring(id, Acquisition::close);
@@ -520,24 +520,6 @@ impl Locks {
             close_by,
         ];
         timers.into_iter().flatten().min()
-    }
-
-    /// Whether a lock waits because another lock of this client wants or holds its key, or exactly the same keys.
-    #[must_use]
-    pub fn is_queued(&self, lock: LockId) -> bool {
-        let lock = self.table.get(lock.0).acquisition;
-        lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
-    }
-
-    /// Whether a lock of this client holds one of `keys`. Does not notice locks of several keys, nor a single try or an adoption
-    /// that has overtaken a waiter of this client.
-    #[must_use]
-    pub fn holds_any(&self, keys: &Keys) -> bool {
-        keys.iter().any(|key| {
-            let queue = self.queues.find(key).and_then(|id| self.queues.get(id));
-            let front = queue.map_or_else(|| self.table.alone_with(key), |queue| queue.front);
-            front.is_some_and(|front| self.table.get(front).lease.is_some())
-        })
     }
 
     /// Sets `cx.now` and returns it. If the caller's clock goes back, `cx.now` stays until that clock catches up. If it goes back

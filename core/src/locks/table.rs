@@ -6,7 +6,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::keys::{Keys, crc16};
-use crate::lock::acquire::Acquisition;
+use crate::lock::acquire::{Acquisition, State};
 use crate::lock::contention::Contention;
 use crate::lock::context::{Context, Validity};
 use crate::lock::fairness::Places;
@@ -222,6 +222,12 @@ impl Table {
     /// Whether a lock is held or lost.
     pub(crate) fn is_granted(&self, id: Id) -> bool {
         self.get(id).lease.is_some()
+    }
+
+    /// Whether a lock waits behind another one in its key queue.
+    pub(crate) fn is_queued(&self, id: Id) -> bool {
+        let lock = self.get(id).acquisition;
+        lock.is_some_and(|lock| matches!(lock.state, State::Queued(_)))
     }
 
     /// Whether any lock is not granted yet.

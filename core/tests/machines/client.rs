@@ -402,6 +402,33 @@ fn a_client_tells_its_holder_from_its_waiter() {
 }
 
 #[test]
+fn keys_with_the_same_checksum_have_queues_of_their_own() {
+    let (one, other) = ("job88", "job3426");
+    assert_eq!(counter(one.as_bytes()), counter(other.as_bytes()));
+    let mut wire = Wire::ready(config(1));
+    let has_to_wait = |wire: &mut Wire, key: &'static str| {
+        let request = AcquireRequest {
+            keys: Keys::new([key]).unwrap(),
+            ..World::request(Wait::Forever)
+        };
+        let lock = wire.client.acquire(wire.now, request).unwrap();
+        wire.client.is_queued(lock)
+    };
+    assert!(!has_to_wait(&mut wire, one));
+    wire.sent();
+    wire.receive("*3\r\n:1\r\n:0\r\n:17\r\n");
+    let first = acquired(wire.events().remove(0)).lock;
+    let is_held = [one, other].map(|key| wire.client.holds_any(&Keys::new([key]).unwrap()));
+    assert_eq!(is_held, [true, false]);
+    assert!(!has_to_wait(&mut wire, other));
+    assert!(has_to_wait(&mut wire, other));
+    wire.client.cancel(wire.now, first);
+    assert!(has_to_wait(&mut wire, other));
+    assert!(!has_to_wait(&mut wire, one));
+    assert!(has_to_wait(&mut wire, one));
+}
+
+#[test]
 fn a_lock_that_its_caller_expires_or_detaches_is_not_renewed() {
     let (mut expired, lock) = holding();
     expired.client.expire(expired.now, lock);

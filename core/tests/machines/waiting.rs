@@ -2,10 +2,9 @@
 
 use core::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorlock_core::commands::{NodeState, Operation};
 use quorlock_core::event::{AcquireFailure, LeaseLostCause};
-use quorlock_core::server::counter;
 use quorlock_core::{Event, LockId, NodeId, Problem, Ttl, Wait};
 
 use crate::support::told::{
@@ -831,28 +830,6 @@ fn a_subscription_lasts_while_a_waiter_is_queued_behind_the_holder() {
     world.acquire(Wait::Forever);
     pass(&mut world, 300);
     world.no_command();
-}
-
-#[test]
-fn keys_with_the_same_checksum_have_queues_of_their_own() {
-    let (one, other) = ("job88", "job3426");
-    assert_eq!(counter(one.as_bytes()), counter(other.as_bytes()));
-    let mut world = World::new(1);
-    let first = world.acquire_key(one, Wait::Forever);
-    let command = world.command(Operation::Acquire);
-    world.answer(0, &command, Said::Done);
-    let is_held = [one, other].map(|key| world.set.holds_any(&Bytes::from(key).into()));
-    assert_eq!(is_held, [true, false]);
-    let has_to_wait = |world: &mut World, key| {
-        let lock = world.acquire_key(key, Wait::Forever);
-        world.set.is_queued(lock)
-    };
-    assert!(!has_to_wait(&mut world, other));
-    assert!(has_to_wait(&mut world, other));
-    world.set.cancel(world.now, first);
-    assert!(has_to_wait(&mut world, other));
-    assert!(!has_to_wait(&mut world, one));
-    assert!(has_to_wait(&mut world, one));
 }
 
 #[test]
