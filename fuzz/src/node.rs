@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::BytesMut;
-use quorlock_core::server::script::{self, Script};
+use quorlock_core::server::script;
 use quorlock_embedded::{
     ConnectionId, Incarnation, Node, Progress, ServerConfig, ServerLimits, ServerTime,
 };
@@ -57,7 +57,7 @@ const VALUES: [&[u8]; 12] = [
 
 /// All names and values, and the text and digest of each script.
 static WORDS: LazyLock<Vec<&[u8]>> = LazyLock::new(|| {
-    let scripts = scripts().into_iter().flat_map(|it| [it.text, it.sha]);
+    let scripts = script::ALL.into_iter().flat_map(|it| [it.text, it.sha]);
     let texts = scripts.chain(NAMES.split(' ')).map(str::as_bytes);
     texts.chain(VALUES).collect()
 });
@@ -171,7 +171,7 @@ impl Run {
                 length,
                 values,
             } => {
-                let text = pick(&scripts(), script).text.as_bytes();
+                let text = pick(&script::ALL, script).text.as_bytes();
                 assert!(text.len() <= LIMITS.bulk, "raise the limit for this script");
                 let keys = [b'0' + keys % 5];
                 let values = values.iter().take(usize::from(length) % (values.len() + 1));
@@ -242,10 +242,6 @@ impl Run {
             assert!(self.node.is_open(connection.id), "closed without a word");
         }
     }
-}
-
-fn scripts() -> Vec<Script> {
-    [&script::ALL[..], &[script::INSPECT]].concat()
 }
 
 fn pick<T: Copy>(list: &[T], choice: u8) -> T {

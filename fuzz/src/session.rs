@@ -62,7 +62,7 @@ struct Run {
 }
 
 /// The largest number of commands in a handshake: those about the server and the user, and one for each script.
-const MOST_QUESTIONS: usize = 16 + script::ALL.len();
+const MOST_QUESTIONS: usize = 16 + script::PRELOADED.len();
 
 impl Run {
     fn new() -> Self {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorlock_core::FencingToken;
 use quorlock_core::server::COUNTERS;
 use quorlock_core::server::script::{
-    ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
+    ACQUIRE, ACQUIRE_FAIR, ALL, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
 
 use crate::command::{Call, is_flush_mode};
@@ -21,7 +21,7 @@ const FLOOR: &[u8] = b"floor";
 /// A script, and the Rust function for it.
 type Program = (&'static Script, fn(&mut Run<'_, '_>) -> CommandResult);
 
-const PROGRAMS: [Program; 8] = [
+const PROGRAMS: [Program; ALL.len()] = [
     (&ACQUIRE, acquire),
     (&ACQUIRE_FAIR, acquire_fair),
     (&ARM, arm),

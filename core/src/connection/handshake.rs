@@ -274,7 +274,7 @@ impl Handshake {
         self.ask(out, HandshakeStep::InfoMemory, &[b"INFO", b"memory"]);
         let kill: [&[u8]; 4] = [b"CLIENT", b"KILL", b"ID", NO_CLIENT];
         self.ask(out, HandshakeStep::TryKill, &kill);
-        for script in script::ALL {
+        for script in script::PRELOADED {
             let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
             self.ask(out, HandshakeStep::Optional, &command);
         }

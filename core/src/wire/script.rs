@@ -85,8 +85,8 @@ pub const RELEASE_FAIR: Script = Script {
     text: include_str!("release_fair.lua"),
 };
 
-/// The scripts that a client loads on each new connection: all except [`INSPECT`], which is rarely needed.
-pub const ALL: [Script; 7] = [
+/// All scripts. The rare ones come last.
+pub const ALL: [Script; 8] = [
     ACQUIRE,
     ACQUIRE_FAIR,
     ARM,
@@ -94,7 +94,11 @@ pub const ALL: [Script; 7] = [
     HANDOVER,
     RELEASE,
     RELEASE_FAIR,
+    INSPECT,
 ];
+
+/// The scripts that a client loads on each new connection. For the rare ones, it sends the text with each call.
+pub const PRELOADED: &[Script] = ALL.split_at(7).0;
 
 #[cfg(test)]
 mod tests {
@@ -103,7 +107,7 @@ mod tests {
 
     #[test]
     fn digests_are_those_of_the_texts() {
-        for script in ALL.into_iter().chain([INSPECT]) {
+        for script in ALL {
             let digest = Sha1::digest(script.text.as_bytes());
             let hex = alloc::format!("{digest:x}");
             assert_eq!(hex, script.sha, "{}", script.text);

@@ -55,7 +55,10 @@ fn nothing_is_sent_behind_hello_before_its_answer() {
     let rest = wire.sent();
     assert!(rest.contains("*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n"));
     assert!(rest.starts_with("*2\r\n$6\r\nSELECT\r\n$1\r\n5\r\n"));
-    assert_eq!(rest.matches("$4\r\nLOAD\r\n").count(), script::ALL.len());
+    assert_eq!(
+        rest.matches("$4\r\nLOAD\r\n").count(),
+        script::PRELOADED.len()
+    );
     assert!(
         !rest.contains(&format!("EVALSHA\r\n$40\r\n{}", script::ACQUIRE.sha)),
         "no lock before the handshake is done"
@@ -93,7 +96,7 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
             assert!(rest.contains(part), "{part} in {rest}");
         }
         wire.receive("+OK\r\n$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-ERR unknown command\r\n");
-        wire.receive(&"-NOPERM\r\n".repeat(script::ALL.len() - 1));
+        wire.receive(&"-NOPERM\r\n".repeat(script::PRELOADED.len() - 1));
         wire.receive("-NOSCRIPT\r\n-ERR\r\n:7\r\n");
         assert!(wire.client.problem(wire.now, node(0)).is_some());
         wire.receive("+OK\r\n");

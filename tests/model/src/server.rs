@@ -222,7 +222,7 @@ impl Server {
 
     /// Loads the scripts, as the handshake of every connection does.
     fn load_scripts(&mut self, now: Tick) {
-        for script in script::ALL {
+        for script in script::PRELOADED {
             self.command(now, &[b"SCRIPT", b"LOAD", script.text.as_bytes()]);
         }
     }

@@ -222,7 +222,7 @@ impl Granting {
             this.conns.push(conn);
         }
         this.answer(b"%1\r\n$2\r\nid\r\n:1\r\n");
-        let loaded = "+sha\r\n".repeat(script::ALL.len());
+        let loaded = "+sha\r\n".repeat(script::PRELOADED.len());
         for (index, conn) in this.conns.iter().enumerate() {
             let info = format!("run_id:{index:040}\nserver_time_usec:1700000000000000");
             let told = format!(

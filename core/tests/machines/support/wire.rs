@@ -190,6 +190,6 @@ pub(crate) fn info(run_id: &str) -> String {
     let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{run_id}\r\nuptime:1\r\n");
     let memory = "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n";
     let info = |text: &str| format!("={}\r\ntxt:{text}\r\n", text.len() + 4);
-    let loaded = "+sha\r\n".repeat(script::ALL.len());
+    let loaded = "+sha\r\n".repeat(script::PRELOADED.len());
     format!("{}{}:0\r\n{loaded}{TRIALS}", info(&text), info(memory))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::server::script::{
-    ACQUIRE, ACQUIRE_FAIR, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
+    ACQUIRE, ACQUIRE_FAIR, ALL, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
 use quorlock_core::{Endpoint, server::HashSlot};
 use quorlock_embedded::{ClusterView, ConnectionId, Node, ServerConfig, ServerTime};
@@ -14,8 +14,6 @@ use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of};
 use quorlock_tests::skew::Skew;
 use quorlock_tests::{on_each_make, turn};
-
-use crate::scripts::SCRIPTS;
 
 on_each_make!(
     newest protocol:
@@ -178,6 +176,15 @@ const CALLS: [(Script, &str); 17] = [
     (RELEASE_FAIR, "2 @lock @queue we - LAST 50 @free sharded"),
 ];
 
+#[test]
+fn each_script_is_called_in_a_cluster() {
+    // the strict restart check does not work in a cluster
+    for script in ALL.into_iter().filter(|it| *it != ARM) {
+        let is_called = CALLS.iter().any(|(it, _)| *it == script);
+        assert!(is_called, "add this script to CALLS:\n{}", script.text);
+    }
+}
+
 /// Each call runs after each subset of these commands.
 const WRITES: [&str; 5] = [
     "SET @lock they PX 500",
@@ -237,7 +244,7 @@ fn scripts_do_the_same_while_their_slot_moves(plain: &Options) {
             pair.agree(&spelled(command, case));
         }
     };
-    for script in SCRIPTS {
+    for script in ALL {
         source.agree_on(&["SCRIPT", "LOAD", script.text]);
         target.agree_on(&["SCRIPT", "LOAD", script.text]);
     }

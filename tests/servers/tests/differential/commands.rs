@@ -1,11 +1,11 @@
 //! Random commands of a few owners on a few keys. Some have arguments that programs send by mistake.
 
 use fastrand::Rng;
-use quorlock_core::server::script::Script;
+use quorlock_core::server::script::{ALL, Script};
 
 use crate::pair::Command;
 use crate::scene::Scene;
-use crate::scripts::{self, SCRIPTS};
+use crate::scripts;
 
 /// The keys of all commands. There are few, so that commands affect each other.
 pub(crate) const KEYS: [&[u8]; 9] = [
@@ -140,7 +140,7 @@ fn score_command(rng: &mut Rng, scene: &Scene) -> Command {
 }
 
 fn script_command(rng: &mut Rng) -> Command {
-    let Script { sha, text } = choose(rng, &SCRIPTS);
+    let Script { sha, text } = choose(rng, &ALL);
     match rng.u8(..12) {
         0 if rng.u8(..4) > 0 => command("SCRIPT", [b"EXISTS".into(), sha.into()]),
         0 => command("SCRIPT", [b"FLUSH".into()]),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorlock_core::server::script::{
-    ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
+    ACQUIRE, ACQUIRE_FAIR, ALL, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
 };
 use quorlock_resp::{Frame, Value};
 
@@ -94,6 +94,18 @@ const REQUIRED: [&str; 76] = [
     "inspect -WRONGTYPE",
 ];
 
+/// The names of the scripts in [`REQUIRED`]. Add the replies of a new script there.
+const SCRIPT_NAMES: [(Script, &str); ALL.len()] = [
+    (ACQUIRE, "acquire"),
+    (ACQUIRE_FAIR, "acquire fair"),
+    (ARM, "arm"),
+    (EXTEND, "extend"),
+    (HANDOVER, "hand over"),
+    (INSPECT, "inspect"),
+    (RELEASE, "release"),
+    (RELEASE_FAIR, "release fair"),
+];
+
 /// Shorter runs may lack some of these.
 const USUAL_LENGTH: u64 = 50_000;
 
@@ -136,15 +148,8 @@ fn name(command: &[Vec<u8>]) -> String {
             word == script.text.as_bytes() || word.eq_ignore_ascii_case(script.sha.as_bytes())
         })
     };
-    match name.as_str() {
-        "EVAL" | "EVALSHA" if runs(&ACQUIRE) => "acquire".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&ACQUIRE_FAIR) => "acquire fair".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&ARM) => "arm".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&EXTEND) => "extend".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&HANDOVER) => "hand over".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&INSPECT) => "inspect".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&RELEASE) => "release".to_owned(),
-        "EVAL" | "EVALSHA" if runs(&RELEASE_FAIR) => "release fair".to_owned(),
+    match SCRIPT_NAMES.iter().find(|(script, _)| runs(script)) {
+        Some((_, script)) if name.starts_with("EVAL") => (*script).to_owned(),
         _ => name,
     }
 }

@@ -2,25 +2,13 @@
 
 use fastrand::Rng;
 use quorlock_core::server::script::{
-    ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR, Script,
+    ACQUIRE, ACQUIRE_FAIR, ALL, ARM, EXTEND, HANDOVER, INSPECT, RELEASE, RELEASE_FAIR,
 };
 
 use crate::commands::{choose, command, key, owner};
 use crate::pair::Command;
 use crate::queues;
 use crate::scene::Scene;
-
-/// All scripts.
-pub(crate) const SCRIPTS: [Script; 8] = [
-    ACQUIRE,
-    ACQUIRE_FAIR,
-    ARM,
-    EXTEND,
-    HANDOVER,
-    INSPECT,
-    RELEASE,
-    RELEASE_FAIR,
-];
 
 /// Members of the sorted set with the token counters.
 pub(crate) const COUNTERS: [&str; 2] = ["31c3", "0"];
@@ -34,7 +22,7 @@ const LEADS: [i64; 4] = [0, 1, 1_000, 250_000];
 
 /// A call of a random script.
 pub(crate) fn random(rng: &mut Rng, scene: &Scene) -> Command {
-    let script = choose(rng, &SCRIPTS);
+    let script = choose(rng, &ALL);
     let mut call = match rng.u8(..12) {
         0 => command("EVAL", [script.text.into()]),
         1 => command("EVALSHA", [script.sha.to_ascii_uppercase().into()]),
@@ -55,9 +43,11 @@ pub(crate) fn random(rng: &mut Rng, scene: &Scene) -> Command {
         queues::release(rng)
     } else if script == ARM {
         (vec![guard_key(rng)], arm(rng))
-    } else {
+    } else if script == EXTEND || script == INSPECT {
         // `INSPECT` ignores these arguments
         (locks(rng), vec![owner(rng), lease(rng)])
+    } else {
+        panic!("add the arguments of this script here:\n{}", script.text)
     };
     // the server refuses a wrong number of keys before the script runs
     call.push(match rng.u8(..60) {

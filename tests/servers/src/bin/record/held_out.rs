@@ -24,7 +24,7 @@ fn conversation(protocol: &str) -> Vec<u8> {
     let program = Make::Redis7.program().expect("the system's own server");
     let server = Server::start(&Options::new().with_binary(&program));
     let mut tape = Tape::start(&server, protocol);
-    for script in script::ALL {
+    for script in script::PRELOADED {
         tape.ask(&[vec!["SCRIPT", "LOAD", script.text]]);
     }
     if protocol == "3" {
