@@ -75,6 +75,9 @@ pub enum SessionError {
     Unasked,
 }
 
+/// The name of a node may lead to other servers and then back. So the client remembers this many servers.
+const REMEMBERED_SERVERS: usize = 4;
+
 /// The id of a connection on its server, and the incarnation of that server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
@@ -94,13 +97,13 @@ pub(crate) struct Needs {
 /// The handshake of one connection.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    pub(crate) identity: Identity,
+    identity: Identity,
     pub(crate) info: ServerInfo,
     /// Whether the reply to `HELLO` has called the server a replica.
     is_replica: bool,
-    /// The connection before this one. Commands that it left in the buffers of the server must not be executed after those of
-    /// this one.
-    previous: Identity,
+    /// Earlier connections, at most one for each server. Commands that they left in the buffers of this server must not be executed
+    /// after those of this connection.
+    previous: Vec<Identity>,
     /// What the handshake has to check.
     needs: Needs,
     /// The commands that are not answered yet.
@@ -110,7 +113,7 @@ pub(crate) struct Handshake {
 impl Handshake {
     /// Starts with `HELLO 3`, with credentials and a name if there are any.
     pub(crate) fn start(
-        previous: Identity,
+        previous: Vec<Identity>,
         config: &NodeConfig,
         needs: Needs,
         out: &mut BytesMut,
@@ -300,19 +303,29 @@ impl Handshake {
         }
     }
 
-    /// Ends the previous connection on the server. Skips this after a restart, because another connection may have the id now.
+    /// Ends the previous connection to this server. Skips this after a restart, because another connection may have the id now.
     /// Returns true if it has written a command.
     fn kill_old(&mut self, out: &mut BytesMut) -> bool {
-        let (old, new) = (self.previous, self.identity);
-        match old.client_id {
-            Some(id) if old.run_id.is_some() && old.run_id == new.run_id => {
-                let id = id.to_string();
-                let command: [&[u8]; 4] = [b"CLIENT", b"KILL", b"ID", id.as_bytes()];
-                self.ask(out, HandshakeStep::KillOld, &command);
-                true
-            }
-            _ => false,
-        }
+        let is_here = |old: &&Identity| old.run_id.is_some() && old.run_id == self.identity.run_id;
+        let Some(id) = self
+            .previous
+            .iter()
+            .find(is_here)
+            .and_then(|it| it.client_id)
+        else {
+            return false;
+        };
+        let id = id.to_string();
+        let command: [&[u8]; 4] = [b"CLIENT", b"KILL", b"ID", id.as_bytes()];
+        self.ask(out, HandshakeStep::KillOld, &command);
+        true
+    }
+
+    /// Call this when the handshake is complete. Adds this connection to those that a later handshake may have to end.
+    pub(crate) fn remember(&self, connections: &mut Vec<Identity>) {
+        connections.retain(|old| old.run_id != self.identity.run_id);
+        connections.insert(0, self.identity);
+        connections.truncate(REMEMBERED_SERVERS);
     }
 
     fn ask(&mut self, out: &mut BytesMut, step: HandshakeStep, command: &[&[u8]]) {

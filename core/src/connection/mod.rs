@@ -10,6 +10,7 @@ pub(crate) mod other_server;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::{Buf, BytesMut};
@@ -36,8 +37,8 @@ pub struct Session<T> {
     pub(crate) needs: Needs,
     decoder: Decoder,
     handshake: Option<Handshake>,
-    /// The last connection that has completed its handshake.
-    identity: Option<Identity>,
+    /// For each recent server, the last connection that has completed its handshake. The newest comes first.
+    identities: Vec<Identity>,
     /// What the server has reported about itself on this connection.
     info: ServerInfo,
     queue: VecDeque<Expected<T>>,
@@ -96,7 +97,7 @@ impl<T> Session<T> {
             needs: Needs::default(),
             decoder: Decoder::new(limits),
             handshake: None,
-            identity: None,
+            identities: Vec::new(),
             info: ServerInfo::default(),
             queue: VecDeque::new(),
             input: BytesMut::new(),
@@ -130,7 +131,7 @@ impl<T> Session<T> {
         self.is_full = false;
         self.ready = false;
         self.answered = now;
-        let previous = self.identity.unwrap_or_default();
+        let previous = self.identities.clone();
         let handshake = Handshake::start(previous, &self.config, self.needs, &mut self.out);
         self.handshake = Some(handshake);
         self.expect(now, CommandKind::Handshake);
@@ -273,7 +274,7 @@ impl<T> Session<T> {
                 Err(error) => break Err(error),
                 Ok(false) => {}
                 Ok(true) => {
-                    self.identity = Some(handshake.identity);
+                    handshake.remember(&mut self.identities);
                     self.info = core::mem::take(&mut handshake.info);
                     self.handshake = None;
                     self.ready = true;
@@ -366,7 +367,7 @@ impl<T> Session<T> {
     /// such as twemproxy just hang up.
     #[must_use]
     pub fn explain_end(&self, reason: &str) -> Box<str> {
-        if self.has_answered() || self.identity.is_some() || self.config.tls {
+        if self.has_answered() || !self.identities.is_empty() || self.config.tls {
             return reason.into();
         }
         alloc::format!(
@@ -380,7 +381,7 @@ impl<T> Session<T> {
     fn explain_timeout(&self) -> &'static str {
         if self.has_answered() {
             "the handshake took too long: the server may be slow or far away, or its writes may be paused"
-        } else if self.identity.is_some() || self.config.tls {
+        } else if !self.identities.is_empty() || self.config.tls {
             "it did not answer in time"
         } else {
             "it did not answer in time: does Redis or Valkey listen there, and without TLS?"

@@ -179,6 +179,35 @@ fn the_previous_connection_is_killed_only_if_the_server_did_not_restart() {
     }
 }
 
+/// The name of the node leads to other servers for a while. The first one may still have an acquire in its buffers.
+#[test]
+fn the_last_connection_to_a_server_is_killed_after_connections_to_others() {
+    // A letter stands for a run id, and `-` for none. The client remembers four servers.
+    for (servers, killed) in [
+        ("ba", Some("42")),
+        ("-a", Some("42")),
+        ("bbbbba", Some("42")),
+        ("baba", Some("51")),
+        ("bcda", Some("42")),
+        ("bcdea", None),
+    ] {
+        let (mut wire, mut kill) = (Wire::ready(config(1)), None);
+        for (id, server) in (50..).zip(servers.chars()) {
+            wire.break_off("reset");
+            wire.to(wire.now + millis(10_000));
+            wire.connect();
+            wire.sent();
+            wire.receive(&HELLO.replace("42", &id.to_string()));
+            wire.sent();
+            wire.receive(&info(&server.to_string().repeat(RUN.len())));
+            kill = commands(wire.sent().as_bytes()).pop();
+            wire.receive(if kill.is_some() { ":1\r\n" } else { "" });
+        }
+        let expected = killed.map(|id| format!("CLIENT KILL ID {id}"));
+        assert_eq!(kill.map(|it| it.join(" ")), expected, "{servers}");
+    }
+}
+
 #[test]
 fn a_release_follows_its_acquire_without_waiting_for_the_answer() {
     let mut wire = Wire::ready(config(1));
