@@ -82,6 +82,9 @@ const PIPELINE: usize = 256 * 1024;
 /// The most bytes of commands before a `WAIT` with its `WAITAOF`. A server reads at least 16 KB at a time, so it gets both at once.
 const BEFORE_WAITS: usize = 8 * 1024;
 
+/// The start of an encoded `WAITAOF`.
+const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n";
+
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Connection for C {}
@@ -370,7 +373,7 @@ impl<C: Connection> Stream for Commands<C> {
         if self.asked.is_some() {
             return Poll::Pending;
         }
-        let bytes = bytes.get(..PIPELINE).unwrap_or(bytes);
+        let (bytes, later) = bytes.split_at(PIPELINE.min(bytes.len()));
         self.written.extend_from_slice(bytes);
         let (mut commands, mut waits, mut taken) = (Vec::new(), Vec::new(), bytes.len());
         while let start = bytes.len().saturating_sub(self.written.len())
@@ -381,7 +384,8 @@ impl<C: Connection> Stream for Commands<C> {
                 continue;
             }
             // no write of the program may come between a `WAIT` and its `WAITAOF`
-            let is_pair = self.written.starts_with(b"*4\r\n$7\r\nWAITAOF\r\n");
+            let next = self.written.iter().chain(later);
+            let is_pair = next.take(WAITAOF.len()).eq(WAITAOF);
             if is_pair && start > BEFORE_WAITS {
                 // both go into the next pipeline
                 self.written.clear();

@@ -135,14 +135,18 @@ async fn waitaof_is_in_the_pipeline_of_its_wait() {
 async fn wait_and_waitaof_do_not_follow_a_long_pipeline() {
     let wait = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n9\r\n";
     let waitaof = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n9\r\n";
-    let times = "*1\r\n$4\r\nTIME\r\n".repeat(1_450);
-    let mut stream = stream_with((0..1_454).map(|_| Ok(Value::Int(1))).collect());
-    let bytes = [&times, wait, waitaof].concat();
-    let taken = stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes.as_bytes());
-    assert!(
-        matches!(taken, Poll::Ready(Ok(it)) if it == times.len()),
-        "{taken:?}"
-    );
+    let time = "*1\r\n$4\r\nTIME\r\n";
+    // in the second case, the limit for a pipeline is just behind the `WAIT`
+    for count in [1_450, (256 * 1024 - wait.len()) / time.len()] {
+        let times = time.repeat(count);
+        let mut stream = stream_with((0..count + 4).map(|_| Ok(Value::Int(1))).collect());
+        let bytes = [&times, wait, waitaof].concat();
+        let taken = stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes.as_bytes());
+        assert!(
+            matches!(taken, Poll::Ready(Ok(it)) if it == times.len()),
+            "{count}: {taken:?}"
+        );
+    }
 }
 
 /// redis-rs has one time limit for a whole pipeline. If it is over, the client sends the same releases again, so a pipeline that is
