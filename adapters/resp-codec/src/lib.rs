@@ -57,7 +57,7 @@ impl<C: IntoIterator<Item: AsRef<[u8]>>> codec::Encoder<C> for ClientCodec {
             let error = "a command needs at least one word";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
         }
-        encode::command(output, &words);
+        encode::command(shrunk(output), &words);
         Ok(())
     }
 }
@@ -102,7 +102,7 @@ impl codec::Encoder<Value<'_>> for ServerCodec {
     type Error = io::Error;
 
     fn encode(&mut self, reply: Value<'_>, output: &mut BytesMut) -> io::Result<()> {
-        encode::value(output, reply, self.protocol);
+        encode::value(shrunk(output), reply, self.protocol);
         Ok(())
     }
 }
@@ -112,7 +112,7 @@ impl codec::Encoder<Frame> for ServerCodec {
     type Error = io::Error;
 
     fn encode(&mut self, reply: Frame, output: &mut BytesMut) -> io::Result<()> {
-        encode::reply(output, reply.as_reply(), self.protocol);
+        encode::reply(shrunk(output), reply.as_reply(), self.protocol);
         Ok(())
     }
 }
@@ -122,16 +122,25 @@ impl codec::Encoder<BytesMut> for ServerCodec {
     type Error = io::Error;
 
     fn encode(&mut self, replies: BytesMut, output: &mut BytesMut) -> io::Result<()> {
-        output.extend_from_slice(&replies);
+        shrunk(output).extend_from_slice(&replies);
         Ok(())
     }
 }
 
-/// After a frame of this many bytes, a connection gets a new read buffer.
+/// A connection replaces its read buffer after a frame of this many bytes, and its write buffer if it has grown to this size.
 const HUGE: usize = 1 << 20;
 
-/// The size of that new buffer, as at the start of a `Framed`. `Framed` reads only as much as fits.
+/// The size of a new read buffer, as at the start of a `Framed`. `Framed` reads only as much as fits.
 const READ_BUFFER: usize = 8 << 10;
+
+/// Replaces the write buffer if it is huge and all its bytes are written. The codec sees that buffer only when it encodes, so an
+/// idle connection keeps the memory until its next frame.
+fn shrunk(output: &mut BytesMut) -> &mut BytesMut {
+    if output.is_empty() && output.try_reclaim(HUGE) {
+        *output = BytesMut::new();
+    }
+    output
+}
 
 /// Lets `decode` take a frame from `input`. An error becomes the source of an `io::Error`, which `Framed` needs.
 fn split_off<T>(

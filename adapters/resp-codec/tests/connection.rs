@@ -3,7 +3,7 @@
 
 use std::io;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use futures_util::{SinkExt, StreamExt};
 use quorlock_resp::{DecodeError, DecodeErrorKind, DecodeLimits, Protocol, Value, encode};
 use quorlock_resp_codec::{ClientCodec, ServerCodec};
@@ -128,4 +128,24 @@ fn a_connection_does_not_keep_the_memory_of_a_huge_frame() {
     }
     check(ClientCodec::default());
     check(ServerCodec::default());
+}
+
+#[test]
+fn a_connection_does_not_keep_the_memory_of_a_huge_write() {
+    fn check<T>(mut codec: impl Encoder<T, Error = io::Error>, item: impl Fn() -> T) {
+        let mut output = BytesMut::zeroed(8 << 20);
+        // the socket has accepted all but one byte, which must stay
+        output.advance(output.len() - 1);
+        codec.encode(item(), &mut output).unwrap();
+        assert!(output.starts_with(&[0]));
+        output.advance(output.len());
+        codec.encode(item(), &mut output).unwrap();
+        assert!(!output.is_empty() && !output.try_reclaim(4 << 20));
+    }
+    let encoded = || BytesMut::from("+OK\r\n");
+    let frame = || ClientCodec::default().decode(&mut encoded()).unwrap();
+    check(ClientCodec::default(), || ["PING"]);
+    check(ServerCodec::default(), || Value::Null);
+    check(ServerCodec::default(), || frame().unwrap());
+    check(ServerCodec::default(), encoded);
 }
