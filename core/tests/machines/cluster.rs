@@ -572,7 +572,8 @@ fn run_during(
             for command in commands(world.sent(&host).as_bytes()) {
                 let time = format!("*2\r\n$2\r\n{:02}\r\n$1\r\n0\r\n", millis / 1_000);
                 let map = map_of(&host).filter(|_| command[0] == "CLUSTER");
-                world.receive(&host, &map.unwrap_or(time));
+                let done = (command[0] == "EVALSHA").then(|| DONE.to_owned());
+                world.receive(&host, &map.or(done).unwrap_or(time));
             }
         }
     }
@@ -657,6 +658,20 @@ fn an_idle_client_notices_that_a_primary_has_left() {
         assert_eq!(world.client.voters(b"foo"), Some(world.node("c").into()));
         assert_eq!(world.find("b"), None);
     }
+}
+
+/// The lock is on `b`, so `a` gets only heartbeats.
+#[test]
+fn a_holder_notices_that_another_primary_has_left() {
+    let mut world = World::halves();
+    world.wants();
+    hold_many(&mut world, 1);
+    run_during(&mut world, 1_000..20_000, |host| match host {
+        "b" => Some(World::slots(&[(0, 16_383, "b")])),
+        _ => Some(World::slots(&[])),
+    });
+    assert_eq!(world.client.primaries(), world.node("b").into());
+    assert!(!world.events().iter().any(|it| matches!(it, Event::Lost(_))));
 }
 
 /// `a` is cut off, and has missed that `c` has replaced `b`.

@@ -22,6 +22,7 @@ use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
+use quorlock_tests::proxy::{Cut, Proxy};
 use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tokio::TokioRuntime;
 
@@ -301,6 +302,23 @@ fn a_full_seed_does_not_hide_the_other_addresses_of_its_name() {
     let builder = with_names(Duration::ZERO, &[full.address(), seed.address()]);
     let client = builder.cluster(["many"]).unwrap().build().unwrap();
     drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
+}
+
+/// The next address may be an unreachable IPv6 address, which would cost 250 ms.
+#[test]
+fn a_client_keeps_the_address_of_a_seed_that_has_ended_the_connection() {
+    let seed = Server::start(&Options::new().with_line("cluster-enabled yes"));
+    let mut proxies = [(); 2].map(|()| Proxy::start(seed.address()));
+    proxies.sort_by_key(Proxy::address);
+    let builder = with_names(Duration::ZERO, &proxies.each_ref().map(Proxy::address));
+    let client = builder.cluster(["many"]).unwrap().build().unwrap();
+    wait_until("the seed", || {
+        client.nodes().iter().any(|node| node.problem.is_none())
+    });
+    proxies[0].cut(Cut::Finish);
+    let accepted = || proxies.each_ref().map(Proxy::accepted);
+    wait_until("a second connection", || accepted() != [1, 0]);
+    assert_eq!(accepted(), [2, 0]);
 }
 
 #[test]
