@@ -61,7 +61,7 @@ struct Run {
     asked: VecDeque<u32>,
 }
 
-/// The largest number of commands in a handshake: those about the server and the user, and one for each script.
+/// The largest number of commands in a handshake: those about the server and the user, and one for each preloaded script.
 const MOST_QUESTIONS: usize = 16 + script::PRELOADED.len();
 
 impl Run {

@@ -3,7 +3,7 @@
 //! ```text
 //! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3, if the reply is a map
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
-//! [SELECT db], INFO server, INFO memory, a trial of CLIENT KILL, SCRIPT LOAD x 7,
+//! [SELECT db], INFO server, INFO memory, a trial of CLIENT KILL, SCRIPT LOAD for each frequent script,
 //!   trials of EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS]; [CLIENT ID, CLIENT SETNAME] (one write)
 //! [TIME, if INFO has no time]
 //! [CLIENT KILL ID old] ────────────────────> ready

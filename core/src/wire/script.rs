@@ -98,7 +98,10 @@ pub const ALL: [Script; 8] = [
 ];
 
 /// The scripts that a client loads on each new connection. For the rare ones, it sends the text with each call.
-pub const PRELOADED: &[Script] = ALL.split_at(7).0;
+pub const PRELOADED: &[Script] = ALL.split_at(ALL.len() - RARE).0;
+
+/// The number of rare scripts.
+const RARE: usize = 1;
 
 #[cfg(test)]
 mod tests {
