@@ -647,7 +647,8 @@ impl CoreClient {
         let Some(link) = link.filter(|link| link.session.is_ready()) else {
             return Err(Problem::Connecting);
         };
-        // New acquires may use only half of the limit, to leave capacity for their releases. A handover may include a release.
+        // New acquires may use only half of the limit, to leave capacity for their releases. A handover that includes a
+        // release is always sent.
         let rules = operation.rules();
         if !rules.ignores_limit
             && command.id.release.is_none()

@@ -16,7 +16,7 @@ use crate::wire::reply::{AcquireReply, CommandError};
 /// The votes of one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Round {
-    /// The nodes that vote, and how many of them must grant the lock.
+    /// The voters, and how many of them must grant the lock.
     pub(crate) group: Group,
     /// New in each round.
     pub(crate) owner: Owner,

@@ -67,7 +67,7 @@ pub struct ServerInfo {
     pub clock: Option<ClockSample>,
     /// Whether the server's clock was set back to before its start. Then the [`uptime`](Self::uptime) is less than a second.
     pub clock_was_set_back: bool,
-    /// Whether the server reports that no earlier incarnation of it can have granted a lock, as an embedded node does. Then it
+    /// Whether the server reports that no earlier incarnation of it can have granted a lock, as `quorlock-embedded` does. Then it
     /// needs no quarantine.
     pub first_incarnation: bool,
     /// Whether the server belongs to a cluster, so that all keys of a command must be in one hash slot.

@@ -162,7 +162,7 @@ pub enum Operation {
 /// How a connection treats the commands of one [`Operation`].
 #[derive(Clone, Copy)]
 pub(crate) struct SendRules {
-    /// The command is sent even to an overloaded node. A held lock must not expire or stay behind because of other locks, a `ZADD`
+    /// The command is sent even to an overloaded node. Other locks must not block a renewal, a repair or a release. A `ZADD`
     /// must follow its `SET`, and subscriptions have their own limit.
     pub(crate) ignores_limit: bool,
     /// The command may raise a token counter.

@@ -546,7 +546,7 @@ fn a_node_joins_a_round_whose_other_nodes_have_stalled() {
 }
 
 #[test]
-fn a_node_that_has_declined_is_not_asked_again_when_another_one_connects() {
+fn a_node_that_has_refused_is_not_asked_again_when_another_one_connects() {
     let mut world = World::unconnected(&config(3));
     world.ready(0);
     world.ready(1);
