@@ -66,7 +66,7 @@ pub(crate) enum Decision {
     Won,
 }
 
-/// The nodes that vote on a key, and how many of them must vote yes.
+/// The voters of a key, and how many of them must vote yes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Group {
     pub(crate) voters: NodeSet,

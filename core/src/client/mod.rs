@@ -175,7 +175,7 @@ impl CoreClient {
         self.links.get(node.index())?.endpoint.as_ref()
     }
 
-    /// The nodes that vote on a key; `None` if the client does not know yet which node of the cluster has its hash slot.
+    /// The voters of a key; `None` if the client does not know yet which node of the cluster has its hash slot.
     #[must_use]
     pub fn voters(&self, key: &[u8]) -> Option<NodeSet> {
         self.locks.cx.topology.voters(key)

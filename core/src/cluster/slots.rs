@@ -109,7 +109,7 @@ impl SlotMap {
             .flatten()
     }
 
-    /// The nodes that vote on a key. If the primary of its slot is not known, this is one of the `usable` nodes, which will name
+    /// The voters of a key. If the primary of its slot is not known, this is one of the `usable` nodes, which will name
     /// the primary. If no node is usable, the group has `all` nodes, and needs one vote.
     pub(crate) fn group(&self, key: &[u8], usable: NodeSet, all: NodeSet) -> Group {
         let guess = || usable.iter().next();

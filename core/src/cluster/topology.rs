@@ -18,7 +18,7 @@ impl Topology {
         Self::Cluster(SlotMap::new())
     }
 
-    /// The nodes that vote on a key, if they are known.
+    /// The voters of a key, if they are known.
     pub(crate) fn voters(&self, key: &[u8]) -> Option<NodeSet> {
         match self {
             Self::Cluster(map) => map.primary(HashSlot::of(key)).map(NodeSet::from),

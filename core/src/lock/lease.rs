@@ -132,7 +132,7 @@ impl DerefMut for BoxedUpkeep {
 /// The votes of one renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Renewal {
-    /// The nodes that vote, and how many of them must renew the lease.
+    /// The voters, and how many of them must renew the lease.
     group: Group,
     /// Redirects between the nodes of a cluster.
     redirects: Redirects,
