@@ -101,9 +101,6 @@ pub(crate) struct Handshake {
     pub(crate) info: ServerInfo,
     /// Whether the reply to `HELLO` has called the server a replica.
     is_replica: bool,
-    /// Earlier connections, at most one for each server. Commands that they left in the buffers of this server must not be executed
-    /// after those of this connection.
-    previous: Vec<Identity>,
     /// What the handshake has to check.
     needs: Needs,
     /// The commands that are not answered yet.
@@ -112,12 +109,7 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     /// Starts with `HELLO 3`, with credentials and a name if there are any.
-    pub(crate) fn start(
-        previous: Vec<Identity>,
-        config: &NodeConfig,
-        needs: Needs,
-        out: &mut BytesMut,
-    ) -> Self {
+    pub(crate) fn start(config: &NodeConfig, needs: Needs, out: &mut BytesMut) -> Self {
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
         if let Some(Credentials { username, password }) = &config.credentials {
             let user = username.as_deref().unwrap_or("default");
@@ -131,7 +123,6 @@ impl Handshake {
             identity: Identity::default(),
             info: ServerInfo::default(),
             is_replica: false,
-            previous,
             needs,
             steps: VecDeque::from([HandshakeStep::Hello]),
         }
@@ -148,12 +139,15 @@ impl Handshake {
     }
 
     /// Handles the reply to the oldest pending command. Returns true if the handshake is complete.
+    ///
+    /// The server must not execute commands of the `previous` connections after those of this one, so the handshake ends them.
     pub(crate) fn handle_reply(
         &mut self,
         sent: Instant,
         now: Instant,
         reply: Value<'_>,
         config: &NodeConfig,
+        previous: &[Identity],
         out: &mut BytesMut,
     ) -> Result<bool, SessionError> {
         let step = self.steps.pop_front().unwrap_or(HandshakeStep::Optional);
@@ -244,7 +238,9 @@ impl Handshake {
                 _,
             ) => {}
         }
-        if !self.steps.is_empty() || (step != HandshakeStep::KillOld && self.kill_old(out)) {
+        if !self.steps.is_empty()
+            || (step != HandshakeStep::KillOld && self.kill_old(previous, out))
+        {
             return Ok(false);
         }
         // the next connection needs both ids to end this one
@@ -305,14 +301,9 @@ impl Handshake {
 
     /// Ends the previous connection to this server. Skips this after a restart, because another connection may have the id now.
     /// Returns true if it has written a command.
-    fn kill_old(&mut self, out: &mut BytesMut) -> bool {
+    fn kill_old(&mut self, previous: &[Identity], out: &mut BytesMut) -> bool {
         let is_here = |old: &&Identity| old.run_id.is_some() && old.run_id == self.identity.run_id;
-        let Some(id) = self
-            .previous
-            .iter()
-            .find(is_here)
-            .and_then(|it| it.client_id)
-        else {
+        let Some(id) = previous.iter().find(is_here).and_then(|it| it.client_id) else {
             return false;
         };
         let id = id.to_string();

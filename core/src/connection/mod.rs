@@ -131,8 +131,7 @@ impl<T> Session<T> {
         self.is_full = false;
         self.ready = false;
         self.answered = now;
-        let previous = self.identities.clone();
-        let handshake = Handshake::start(previous, &self.config, self.needs, &mut self.out);
+        let handshake = Handshake::start(&self.config, self.needs, &mut self.out);
         self.handshake = Some(handshake);
         self.expect(now, CommandKind::Handshake);
     }
@@ -261,9 +260,9 @@ impl<T> Session<T> {
             let Some(handshake) = &mut self.handshake else {
                 break Err(SessionError::Unasked);
             };
-            let (config, out) = (&self.config, &mut self.out);
+            let (config, previous, out) = (&self.config, &self.identities, &mut self.out);
             let others = handshake.in_flight().saturating_sub(1);
-            let progress = handshake.handle_reply(sent, now, reply.value(), config, out);
+            let progress = handshake.handle_reply(sent, now, reply.value(), config, previous, out);
             let asked = handshake.in_flight().saturating_sub(others);
             self.unwritten += asked;
             self.queue.extend((0..asked).map(|_| Expected {
