@@ -673,7 +673,7 @@ impl CoreClient {
         }
         // Without `fsync`, send `WAIT` right behind the command. With `fsync`, `handle_input` sends `WAITAOF` only after the node
         // has granted something, because `WAITAOF` may block the connection for a second.
-        if replication.is_some_and(|it| it.is_for(operation) && !it.fsync)
+        if replication.is_some_and(|it| rules.needs_replicas && !it.fsync)
             && link.deferred.pending_waits < PENDING_WAITS
         {
             link.ask_for_replicas(now);
