@@ -149,7 +149,7 @@ fn name(command: &[Vec<u8>]) -> String {
         })
     };
     match SCRIPT_NAMES.iter().find(|(script, _)| runs(script)) {
-        Some((_, script)) if name.starts_with("EVAL") => (*script).to_owned(),
+        Some((_, script)) if matches!(&*name, "EVAL" | "EVALSHA") => (*script).to_owned(),
         _ => name,
     }
 }
