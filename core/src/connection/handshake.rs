@@ -78,11 +78,13 @@ pub enum SessionError {
 /// The name of a node may lead to other servers and then back. So the client remembers this many servers.
 const REMEMBERED_SERVERS: usize = 4;
 
-/// The id of a connection on its server, and the incarnation of that server.
+/// What a later handshake needs to know about a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     client_id: Option<i64>,
     run_id: Option<RunId>,
+    /// The server has answered an `INFO` with an error.
+    refuses_info: bool,
 }
 
 /// What the client needs from a server, besides locks.
@@ -222,7 +224,9 @@ impl Handshake {
             (HandshakeStep::Slots, Some(error)) if !self.info.in_cluster => {
                 return Err(OtherServer::NoCluster(error.message().into()).into());
             }
-            (HandshakeStep::InfoServer, Some(error)) => self.info.cannot_read_info = Some(error),
+            (HandshakeStep::InfoMemory | HandshakeStep::InfoServer, Some(error)) => {
+                self.on_info_error(step, error, previous)?;
+            }
             (
                 HandshakeStep::ClientId
                 | HandshakeStep::InfoMemory
@@ -244,9 +248,27 @@ impl Handshake {
             return Ok(false);
         }
         // the next connection needs both ids to end this one
-        let Identity { client_id, run_id } = self.identity;
-        self.info.can_kill &= client_id.is_some() && run_id.is_some();
+        self.info.can_kill &= self.identity.client_id.is_some() && self.identity.run_id.is_some();
         Ok(true)
+    }
+
+    /// Some services always refuse `INFO`, with an error that the client does not know. But if the last connection could read it,
+    /// such an error will probably pass. Then the handshake fails, and the client connects again.
+    fn on_info_error(
+        &mut self,
+        step: HandshakeStep,
+        error: ServerError,
+        previous: &[Identity],
+    ) -> Result<(), SessionError> {
+        let has_worked = previous.first().is_some_and(|it| !it.refuses_info);
+        if has_worked && error.kind() == ErrorKind::Transient {
+            return Err(SessionError::Refused(error));
+        }
+        self.identity.refuses_info = true;
+        if step == HandshakeStep::InfoServer {
+            self.info.cannot_read_info = Some(error);
+        }
+        Ok(())
     }
 
     /// Logs in by `AUTH`, for a server without RESP3. Then does what `HELLO` would have done.

@@ -68,6 +68,41 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
     }
 }
 
+/// A proxy may answer `HELLO` itself, and `INFO` with an error of its own while its server is down.
+#[test]
+fn a_passing_error_does_not_switch_off_the_checks_that_need_info() {
+    const PASSING: &str = "-upstream failure\r\n";
+    // replaces the reply to the first or the second `INFO`
+    let refusing = |which: usize, error: &str| {
+        let mut replies = info(RUN);
+        let start = replies.match_indices('=').nth(which).unwrap().0;
+        let (end, mark) = replies.match_indices("\r\n\r\n").nth(which).unwrap();
+        replies.replace_range(start..end + mark.len(), error);
+        replies
+    };
+    for which in 0..2 {
+        for (first, error, is_used) in [
+            (info(RUN), PASSING, false),
+            (info(RUN), "-NOPERM no INFO\r\n", true),
+            // this service never answers that `INFO`
+            (refusing(which, PASSING), PASSING, true),
+        ] {
+            let mut wire = Wire::ready_with(config(1), &first);
+            wire.break_off("reset");
+            wire.to(at(1_000));
+            wire.connect();
+            // with another run id, there is no old connection to end
+            wire.answer_handshake(&refusing(which, error).replace(RUN, &"b".repeat(40)));
+            let problem = wire.client.problem(wire.now, node(0));
+            assert_eq!(problem.is_none(), is_used, "{which} {error}");
+            if let Some(problem) = problem {
+                assert!(!problem.is_permanent(), "{problem}");
+                assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+            }
+        }
+    }
+}
+
 #[test]
 fn another_kind_of_server_is_named() {
     for (answer, words) in [
