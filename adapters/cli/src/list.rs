@@ -156,6 +156,7 @@ async fn locks_of(
     }
     let mut found = Vec::new();
     let mut cursor = Bytes::from_static(b"0");
+    let mut cursors = BTreeSet::new();
     loop {
         let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", PAGE];
         let (next, keys) = node.call(&scan, page).await??;
@@ -185,6 +186,11 @@ async fn locks_of(
         }
         if next == "0" {
             return Ok(found);
+        }
+        if !cursors.insert(next.clone()) {
+            return Err(io::Error::other(
+                "SCAN has returned the same cursor twice, so it would never end",
+            ));
         }
         cursor = next;
     }

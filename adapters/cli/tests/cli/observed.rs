@@ -2,7 +2,8 @@
 
 use core::time::Duration;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::thread;
 
@@ -47,6 +48,44 @@ fn a_list_that_a_server_refuses_is_explained() {
     ];
     Connection::to(&fleet[0]).order(&permissions);
     assert_eq!(list(&fleet, &[]).code(), 0);
+}
+
+/// Answers each `SCAN` with one of two cursors, and hangs up after many commands.
+fn scan_in_a_circle(mut stream: &TcpStream) -> io::Result<()> {
+    let mut lines = BufReader::new(stream).lines().take(50_000);
+    let mut cursor = 1;
+    while let Some(line) = lines.next() {
+        if !line?.starts_with('*') {
+            continue;
+        }
+        match lines.nth(1).transpose()?.as_deref() {
+            Some("SCAN") => {
+                cursor = 3 - cursor;
+                stream.write_all(format!("*2\r\n$1\r\n{cursor}\r\n*0\r\n").as_bytes())?;
+            }
+            _ => stream.write_all(b"+OK\r\n")?,
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_scan_that_goes_in_a_circle_does_not_hang_the_list() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        // one connection is the client's, and the other one scans
+        for stream in listener.incoming().take(2) {
+            thread::spawn(move || scan_in_a_circle(&stream?));
+        }
+    });
+    let listed = outcome(quorlock_on("list", &[url], &["job:*"]));
+    assert_eq!(listed.code(), 69);
+    assert!(
+        listed.stderr.contains("same cursor twice"),
+        "{}",
+        listed.stderr
+    );
 }
 
 #[test]
