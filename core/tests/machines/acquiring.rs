@@ -922,6 +922,33 @@ fn waits_for_the_former_holder(request: AcquireRequest) {
     );
 }
 
+/// The try uses the subscription of an earlier waiter, and a counter makes it ask a second time.
+#[test]
+fn a_single_try_fails_if_it_finds_a_deleted_key() {
+    let mut world = waiting_with(World::request(Wait::Until(at(10))));
+    world.run_to(10);
+    failure(world.event());
+    world.acquire(Wait::Try);
+    for answers in [
+        [held(TTL / 2), Said::TokenTooLow(1), Said::TokenTooLow(1)],
+        [Said::Done, Said::Done, held(TTL / 2)],
+    ] {
+        let mut commands = core::iter::from_fn(|| world.next_command());
+        let acquire = commands
+            .find(|it| it.operation() == Operation::Acquire)
+            .unwrap();
+        for (index, answer) in answers.into_iter().enumerate() {
+            world.answer(index, &acquire, answer);
+        }
+    }
+    let problems = failure(world.event()).problems;
+    assert!(
+        problems.contains(&(node(0), Problem::KeyDeleted)),
+        "{problems:?}"
+    );
+    assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
+}
+
 #[test]
 fn a_waiter_reports_a_key_that_it_finds_deleted_just_before_its_deadline() {
     let deadline = TTL * 7 / 10;

@@ -5,8 +5,8 @@ use core::ops::Range;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, ClientId, Credentials, Detached, Event, Fencing, InspectFor, Keys, LockId,
-    MAX_NODES, Owner, Problem, Replication, Ttl, Wait,
+    AcquireRequest, ClientId, CommandError, Credentials, Detached, Event, Fencing, InspectFor,
+    Keys, LockId, MAX_NODES, Owner, Problem, Replication, Ttl, Wait,
     event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
@@ -1232,6 +1232,27 @@ fn waiters_subscribe_to_the_channel_of_the_slot() {
     assert!(sent.starts_with("*2\r\n$12\r\nSUNSUBSCRIBE\r\n"), "{sent}");
 }
 
+/// After such a reply, the client can't tell which command the next one belongs to.
+#[test]
+fn an_unexpected_answer_to_an_unsubscribe_ends_the_connection() {
+    for answer in [DONE, "-ERR one\r\n-ERR two\r\n"] {
+        let (mut world, waiter) = waiter();
+        world.client.cancel(world.now, waiter);
+        world.to(1_000 + LISTEN_ON);
+        let sent = commands(world.sent("b").as_bytes());
+        if sent[0][0] == "TIME" {
+            world.receive("b", "*2\r\n$1\r\n1\r\n$1\r\n0\r\n");
+        }
+        world.wants();
+        world.receive("b", answer);
+        assert_eq!(
+            world.wants(),
+            [Wants::Disconnect(world.node("b"))],
+            "{answer:?}"
+        );
+    }
+}
+
 /// If the slot leaves just before the server reads `SUNSUBSCRIBE`, the server sends its own push and then the answer. Redis 7 and
 /// Valkey 9 answer with `MOVED`, and Redis 8 with a second push.
 #[test]
@@ -2089,4 +2110,23 @@ fn a_key_that_has_moved_to_a_node_that_was_never_asked_is_released() {
     world.client.cancel(world.now, lock);
     world.connect("c");
     assert!(world.sent("c").contains(script::RELEASE.sha));
+}
+
+#[test]
+fn an_inspection_ends_if_two_nodes_redirect_it_to_each_other() {
+    let mut world = World::halves();
+    world
+        .client
+        .inspect(world.now, "foo", InspectFor::Holder, 0)
+        .unwrap();
+    for (host, other) in [("b", "a"), ("a", "b")].repeat(3) {
+        assert!(world.sent(host).contains("foo"));
+        world.receive(host, &World::moved(other));
+    }
+    let events = world.events();
+    let [Event::Inspected(found)] = &events[..] else {
+        panic!("{events:?}")
+    };
+    let moving = CommandError::NotSent(Problem::Moving);
+    assert_eq!(found.nodes, [(world.node("a"), Err(moving))]);
 }

@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use quorlock_core::{
-    Backoff, ClusterConfig, Config, ConfigError, Credentials, Endpoint, Limits, MAX_NODES,
-    NodeConfig, Quorum,
+    Backoff, ClusterConfig, Config, ConfigError, Credentials, Endpoint, Fairness, Limits,
+    MAX_NODES, NodeConfig, Quorum,
     commands::RunId,
     event::{NodeVerdict, Warning},
 };
@@ -51,6 +51,19 @@ fn room_for_an_acquire_and_its_release() {
         };
         assert_eq!(found, expected, "{in_flight} {locks}");
     }
+}
+
+#[test]
+fn a_place_in_a_fair_queue_must_not_be_too_short() {
+    let place_ttl = Duration::from_millis(1);
+    let config = Config {
+        fairness: Fairness::Queue { place_ttl },
+        ..config(1)
+    };
+    assert_eq!(
+        config.votes_needed(),
+        Err(ConfigError::PlaceTooShort { place_ttl })
+    );
 }
 
 #[test]

@@ -203,6 +203,25 @@ fn a_strict_node_votes_when_its_guard_names_this_life() {
 }
 
 #[test]
+fn a_node_does_not_vote_if_the_command_to_arm_it_gets_no_reply() {
+    for said in [Said::ConnectionLost, Said::Overloaded] {
+        let mut world = guarded(1, RestartCheck::Strict);
+        world.ready_with(0, up(9_999));
+        let arm = world.command(Operation::Arm);
+        world.answer(0, &arm, said.clone());
+        assert!(world.set.problem(node(0)).is_some(), "{said:?}");
+        if said == Said::ConnectionLost {
+            world.down(0);
+            world.ready_with(0, up(9_999));
+        }
+        run_to(&mut world, 500);
+        let arm = world.command(Operation::Arm);
+        world.answer(0, &arm, Said::Done);
+        assert_eq!(world.set.problem(node(0)), None, "{said:?}");
+    }
+}
+
+#[test]
 fn an_unarmed_node_is_asked_again_when_its_quarantine_ends() {
     let mut world = guarded(1, RestartCheck::Strict);
     world.ready_with(0, up(9_999));
