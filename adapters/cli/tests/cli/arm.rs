@@ -215,3 +215,17 @@ fn a_node_that_refuses_us_says_why() {
     let armed = arm(&fleet.urls(), &["--bootstrap", "--accept-eviction"]);
     assert_eq!(armed.code(), 0, "{}", armed.stdout);
 }
+
+#[test]
+fn a_user_without_info_is_told_why_it_can_not_arm_a_node() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-info"]);
+    let refused = arm(&fleet.urls(), &["--bootstrap"]);
+    assert_eq!(refused.code(), 69);
+    assert!(
+        refused.stdout.contains("needs the command INFO: NOPERM"),
+        "{}",
+        refused.stdout
+    );
+}

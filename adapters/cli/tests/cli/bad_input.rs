@@ -72,6 +72,15 @@ fn mistakes_that_would_go_unnoticed() {
         let ran = run(("QUORLOCK_NODES", list), &["-n", "key", "true"]);
         assert_eq!(ran.code(), 64, "{list}: {}", ran.stderr);
     }
+    let ran = run(
+        ("QUORLOCK_SHARDS", "east=127.0.0.1:1 west=127.0.0.1:2"),
+        &["--cluster", "-n", "key", "true"],
+    );
+    assert!(
+        ran.stderr.contains("a cluster has no shards"),
+        "{}",
+        ran.stderr
+    );
     for key in [
         "key\r@day",
         "\u{feff}key",

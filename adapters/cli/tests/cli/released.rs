@@ -103,3 +103,17 @@ fn a_key_that_became_a_list_is_gone() {
         assert_eq!(element.value().as_bytes(), Some(&b"element"[..]));
     }
 }
+
+#[test]
+fn the_report_quotes_a_node_that_refuses_the_release() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--ttl", "60s"], WAITS);
+    marks.wait_for("ready");
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-@scripting"]);
+    fs::write(marks.path("done"), "").unwrap();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+    let words = format!("{} unknown: NOPERM", fleet[0].address());
+    assert!(outcome.stderr.contains(&words), "{}", outcome.stderr);
+}

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::{fs, thread};
 
-use quorlock_tests::certificates::Certificates;
+use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tests::{make_pipe, ports, turn};
@@ -142,6 +142,25 @@ fn a_holder_reconnects_after_a_change_of_the_authority() {
         disconnect(&mut admin);
     }
     assert_still_held(running, &marks);
+}
+
+#[test]
+fn a_certificate_for_another_host_needs_that_server_name() {
+    let _turn = turn::take();
+    let (certificates, port) = (Certificates::new(Some(Flaw::OtherName)), ports::free());
+    let options = certificates
+        .secure(Options::new(), port)
+        .with_line("tls-auth-clients no");
+    let _server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
+    let url = [format!("rediss://127.0.0.1:{port}")];
+    let ca = certificates.path("ca.pem").display().to_string();
+    for (name, code) in [("redis.example", 0), ("other.example", 69), ("no name", 64)] {
+        let ran = outcome(run_on(
+            &url,
+            &["-n", "--ca-file", &ca, "--server-name", name, "key", "true"],
+        ));
+        assert_eq!(ran.code(), code, "{name}: {}", ran.stderr);
+    }
 }
 
 #[test]
