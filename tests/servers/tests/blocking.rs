@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_blocking::{
-    AcquireError, BlockingClient, BlockingGuard, Builder, JobRun, LostCause, RunError,
+    AcquireError, BlockingClient, BlockingGuard, Builder, Holder, JobRun, LostCause, RunError,
     TokioRuntime, builder,
 };
 use quorlock_tests::connection::keys;
@@ -41,6 +41,27 @@ fn close(client: &BlockingClient, fleet: &Fleet) {
 fn lose(client: &BlockingClient, guard: &BlockingGuard) {
     client.unlock(guard.key()).unwrap();
     assert!(guard.lost_within(Duration::MAX).is_some());
+}
+
+#[test]
+fn a_lock_of_several_keys_is_extended_and_keeps_another_client_out() {
+    let (short, long) = (Duration::from_millis(50), Duration::from_secs(5));
+    let fleet = Fleet::start(3);
+    let (holder, other) = (client(&fleet), client(&fleet));
+    other.ready(long).unwrap();
+    let request = holder.lock_all(["a", "b"]).ttl(long / 5);
+    let guard = request.acquire_within(long).unwrap();
+    assert!(guard.extend(long).unwrap() > Instant::now() + long / 2);
+    let status = other.inspect("b").unwrap();
+    assert!(
+        matches!(status.holder, Holder::Held { left, .. } if left > Some(long / 2)),
+        "{status:?}"
+    );
+    assert!(other.lock("b").acquire_within(short).is_err());
+    guard.release();
+    other.lock("b").acquire_within(long).unwrap().release();
+    holder.close(long);
+    close(&other, &fleet);
 }
 
 /// When a thread ends, the thread-local values of libraries may be destroyed before ours.

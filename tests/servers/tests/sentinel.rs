@@ -386,6 +386,26 @@ fn frozen_sentinels_do_not_delay_the_probe_of_a_silent_connection() {
 }
 
 #[test]
+fn a_client_hangs_up_on_a_sentinel_that_sends_without_end() {
+    let primary = Server::start(&Options::new());
+    let real = sentinel_of(&primary, 1, &Options::new());
+    let (client, fake) = client_with_fake_sentinel(&real);
+    let (mut stream, _) = fake.accept().unwrap();
+    let mut answers = BytesMut::from("*0\r\n");
+    let port = primary.address().port().to_string();
+    encode::command(&mut answers, &[b"127.0.0.1", port.as_bytes()]);
+    stream.write_all(&answers).unwrap();
+    let (flood, start) = ("*1\r\n$4\r\npong\r\n".repeat(20_000), Instant::now());
+    while stream.write_all(flood.as_bytes()).is_ok() {
+        assert!(
+            start.elapsed() < Duration::from_secs(5),
+            "the client still reads"
+        );
+    }
+    smol::block_on(lock_on(&client, &primary));
+}
+
+#[test]
 fn a_sentinel_that_hangs_up_is_quoted() {
     let options = Options::new().into_sentinel().with_line("maxclients 1");
     let sentinel = Server::start_young(&options);

@@ -749,6 +749,18 @@ fn a_host_does_not_take_its_own_round_for_a_running_job() {
 }
 
 #[test]
+fn a_host_that_needs_replicas_waits_while_the_job_runs() {
+    let fleet = Fleet::start(1);
+    let _holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
+    let builder = deployed(quorlock_tokio::builder()).replicas(Replication::new(1));
+    let client = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    let span = Duration::from_secs(3);
+    let job = client.job("job").wait_while_running(span);
+    let refused = block_on(job.acquire_within(span / 3)).unwrap_err();
+    assert!(refused.refusal().unwrap().waited >= span, "{refused}");
+}
+
+#[test]
 fn a_single_try_waits_for_missing_replicas_only_once() {
     let fleet = Fleet::start(1);
     let builder = deployed(quorlock_tokio::builder()).replicas(Replication::new(1));

@@ -19,7 +19,7 @@ use quorlock_driver::{
     AcquireError, Client, Drift, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits,
     LostCause, Request, RestartCheck, RunError, Runtime, Verdict,
 };
-use quorlock_groups::{MultiRequest, Semaphore, permit_keys};
+use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
 
 const TICKS: u32 = 10;
@@ -831,19 +831,62 @@ fn a_release_without_a_task_names_a_time_at_which_the_keys_are_gone() {
     assert_eq!(world.look(0, &"a".into()), None);
 }
 
+fn client_for_each_node(world: &Hosts) -> [Client; 2] {
+    let builder = |node| world.empty_builder().nodes([node]).unwrap();
+    ["127.0.0.1:1", "127.0.0.1:2"].map(|node| builder(node).build().unwrap())
+}
+
+#[test]
+fn the_renewal_of_a_lock_of_parts_names_the_part_that_was_not_renewed() {
+    let world = Hosts::new(2, 0);
+    let [good, frozen] = client_for_each_node(&world);
+    world.clone().run(async move {
+        let parts = MultiRequest::new([good.lock("a"), frozen.lock("b")]);
+        let guard = parts.acquire().await.unwrap();
+        world.freeze(1, INTERVAL);
+        let part = guard.extend(SECOND * 10).await.unwrap_err();
+        assert_eq!(part.keys.first(), "b");
+        assert!(guard.is_held());
+    });
+}
+
+#[test]
+fn shards_need_names_of_their_own() {
+    let clients = client_for_each_node(&Hosts::new(2, 0));
+    let shards = |count| {
+        let named = clients.iter().take(count).map(|it| ("east", it.clone()));
+        Shards::new(Placement::default(), named).err()
+    };
+    let same = ShardsError::SameName("east".into());
+    assert_eq!(
+        [0, 1, 2].map(shards),
+        [Some(ShardsError::None), None, Some(same)]
+    );
+}
+
+/// The lease of the first part ends while a frozen node delays the second part.
+#[test]
+fn a_lock_of_parts_is_not_granted_with_a_part_that_has_expired() {
+    for patience in [Duration::ZERO, INTERVAL] {
+        let world = Hosts::new(2, 0);
+        let [quick, slow] = client_for_each_node(&world);
+        world.freeze(1, SECOND / 2);
+        let parts = MultiRequest::new([quick.lock("a").ttl(SECOND / 4), slow.lock("b")]);
+        match world.run(parts.auto_extend(false).acquire_within(patience)) {
+            Ok(guard) => assert!(guard.is_held()),
+            Err(error) => {
+                let has_expired = matches!(error, AcquireError::Expired { .. });
+                assert!(has_expired && patience.is_zero(), "{error}");
+            }
+        }
+    }
+}
+
 /// The frozen nodes delay the second part, and the end of the first client.
 #[test]
 fn a_lock_of_parts_says_that_the_client_of_a_granted_part_was_closed() {
     let world = Hosts::new(2, 0);
-    let client = |node| {
-        world
-            .empty_builder()
-            .nodes([node])
-            .unwrap()
-            .build()
-            .unwrap()
-    };
-    let [closing, slow] = ["127.0.0.1:1", "127.0.0.1:2"].map(client);
+    let [closing, slow] = client_for_each_node(&world);
     world.freeze(1, SECOND / 2);
     let tried = world.spawn(MultiRequest::new([closing.lock("a"), slow.lock("b")]).try_acquire());
     pass(&world, SECOND / 4);
@@ -1160,6 +1203,37 @@ fn a_finished_job_leaves_its_place_in_a_fair_queue() {
 }
 
 #[test]
+fn an_impossible_lease_is_refused_and_costs_no_lock() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let guard = client.lock("held").acquire().await.unwrap();
+        for ttl in [Duration::ZERO, SECOND / 1_000, INTERVAL, Duration::MAX] {
+            let error = client.lock("key").ttl(ttl).acquire().await.unwrap_err();
+            assert!(matches!(error, AcquireError::BadRequest { .. }), "{error}");
+            let error = guard.extend(ttl).await.unwrap_err();
+            assert!(matches!(error, ExtendError::Ttl(_)), "{error}");
+        }
+        world.sleep(INTERVAL).await;
+        assert!(guard.is_held());
+    });
+}
+
+#[test]
+fn a_host_asks_for_the_lead_again_if_it_has_lost_it_before_its_task_ran() {
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let mut lead = pin!(client.lead("key", |_| async { world.look(0, &"key".into()) }));
+        assert!(smol::future::poll_once(&mut lead).await.is_none());
+        world.sleep(SECOND).await;
+        world.delete(0, "key");
+        world.sleep(INTERVAL).await;
+        assert!(lead.await.unwrap().is_some());
+    });
+}
+
+#[test]
 fn an_idle_client_unlocks_a_key_after_a_failover_in_a_cluster() {
     for is_frozen in [false, true] {
         let world = Hosts::new(2, 0).cluster();
@@ -1178,6 +1252,24 @@ fn an_idle_client_unlocks_a_key_after_a_failover_in_a_cluster() {
             assert_eq!(world.look(1, &"job".into()), None);
         });
     }
+}
+
+/// From the second failover on, the new primary gets the number of a node that the client has dropped.
+#[test]
+fn a_client_follows_several_failovers_in_a_cluster() {
+    let world = Hosts::new(4, 0).cluster();
+    let builder = world.empty_builder().cluster(["127.0.0.1:1"]).unwrap();
+    let client = builder.build().unwrap();
+    world.clone().run(async move {
+        let guard = client.lock("key").acquire().await.unwrap();
+        for new in 1..4 {
+            world.promote(new - 1, new);
+            world.sleep(INTERVAL).await;
+            assert!(guard.is_held(), "after failover {new}");
+            assert!(world.look(new, &"key".into()).is_some());
+        }
+        assert_eq!(guard.release().await.verdict, Verdict::Verified);
+    });
 }
 
 #[test]
