@@ -78,13 +78,11 @@ pub enum SessionError {
 /// The name of a node may lead to other servers and then back. So the client remembers this many servers.
 const REMEMBERED_SERVERS: usize = 4;
 
-/// What a later handshake needs to know about a connection.
+/// The id of a connection on its server, and the incarnation of that server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     client_id: Option<i64>,
     run_id: Option<RunId>,
-    /// The server has answered an `INFO` with an error.
-    refuses_info: bool,
 }
 
 /// What the client needs from a server, besides locks.
@@ -195,6 +193,12 @@ impl Handshake {
             }
             (HandshakeStep::Time, None) => self.info.set_clock(read_time(reply), sent, now),
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
+            // `INFO` got the same error, so this is probably a proxy whose server is down, and no missing permission
+            (HandshakeStep::RaiseScore, Some(error))
+                if error.is_unknown() && self.info.cannot_read_info.as_ref() == Some(&error) =>
+            {
+                return Err(SessionError::Refused(error));
+            }
             // this replica has not answered `READONLY`, so it may accept writes
             (HandshakeStep::RaiseScore, error)
                 if self.is_replica && (error.is_none() || !self.needs.cluster) =>
@@ -224,9 +228,7 @@ impl Handshake {
             (HandshakeStep::Slots, Some(error)) if !self.info.in_cluster => {
                 return Err(OtherServer::NoCluster(error.message().into()).into());
             }
-            (HandshakeStep::InfoMemory | HandshakeStep::InfoServer, Some(error)) => {
-                self.on_info_error(step, error, previous)?;
-            }
+            (HandshakeStep::InfoServer, Some(error)) => self.info.cannot_read_info = Some(error),
             (
                 HandshakeStep::ClientId
                 | HandshakeStep::InfoMemory
@@ -248,27 +250,9 @@ impl Handshake {
             return Ok(false);
         }
         // the next connection needs both ids to end this one
-        self.info.can_kill &= self.identity.client_id.is_some() && self.identity.run_id.is_some();
+        let Identity { client_id, run_id } = self.identity;
+        self.info.can_kill &= client_id.is_some() && run_id.is_some();
         Ok(true)
-    }
-
-    /// Some services always refuse `INFO`, with an error that the client does not know. But if the last connection could read it,
-    /// such an error will probably pass. Then the handshake fails, and the client connects again.
-    fn on_info_error(
-        &mut self,
-        step: HandshakeStep,
-        error: ServerError,
-        previous: &[Identity],
-    ) -> Result<(), SessionError> {
-        let has_worked = previous.first().is_some_and(|it| !it.refuses_info);
-        if has_worked && error.kind() == ErrorKind::Transient {
-            return Err(SessionError::Refused(error));
-        }
-        self.identity.refuses_info = true;
-        if step == HandshakeStep::InfoServer {
-            self.info.cannot_read_info = Some(error);
-        }
-        Ok(())
     }
 
     /// Logs in by `AUTH`, for a server without RESP3. Then does what `HELLO` would have done.

@@ -68,38 +68,40 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
     }
 }
 
-/// A proxy may answer `HELLO` itself, and `INFO` with an error of its own while its server is down.
+/// A proxy may answer `HELLO` itself, and all other commands with an error of its own while its server is down.
 #[test]
-fn a_passing_error_does_not_switch_off_the_checks_that_need_info() {
-    const PASSING: &str = "-upstream failure\r\n";
-    // replaces the reply to the first or the second `INFO`
-    let refusing = |which: usize, error: &str| {
-        let mut replies = info(RUN);
-        let start = replies.match_indices('=').nth(which).unwrap().0;
-        let (end, mark) = replies.match_indices("\r\n\r\n").nth(which).unwrap();
-        replies.replace_range(start..end + mark.len(), error);
-        replies
-    };
-    for which in 0..2 {
-        for (first, error, is_used) in [
-            (info(RUN), PASSING, false),
-            (info(RUN), "-NOPERM no INFO\r\n", true),
-            // this service never answers that `INFO`
-            (refusing(which, PASSING), PASSING, true),
-        ] {
-            let mut wire = Wire::ready_with(config(1), &first);
-            wire.break_off("reset");
-            wire.to(at(1_000));
-            wire.connect();
-            // with another run id, there is no old connection to end
-            wire.answer_handshake(&refusing(which, error).replace(RUN, &"b".repeat(40)));
-            let problem = wire.client.problem(wire.now, node(0));
-            assert_eq!(problem.is_none(), is_used, "{which} {error}");
-            if let Some(problem) = problem {
-                assert!(!problem.is_permanent(), "{problem}");
-                assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
-            }
+fn an_outage_behind_a_proxy_is_no_missing_permission_for_info() {
+    const FAILURE: &str = "-upstream failure\r\n";
+    const DENIED: &str = "-NOPERM not allowed\r\n";
+    for (to_info, to_others, is_outage) in [
+        (FAILURE, FAILURE, true),
+        (FAILURE, ":0\r\n", false),
+        (FAILURE, "-ERR syntax error\r\n", false),
+        (DENIED, DENIED, false),
+    ] {
+        let mut wire = greeting(Config {
+            restart_check: RestartCheck::Uptime,
+            ..config(1)
+        });
+        wire.acquire();
+        wire.receive(HELLO);
+        for command in commands(wire.sent().as_bytes()) {
+            wire.receive(if command[0] == "INFO" {
+                to_info
+            } else {
+                to_others
+            });
         }
+        let has_failed = wire
+            .events()
+            .iter()
+            .any(|it| matches!(it, Event::AcquireFailed(_)));
+        assert_eq!(has_failed, !is_outage, "{to_info}{to_others}");
+        // without an outage the connection stays, because holders can renew their leases on it
+        assert_eq!(
+            wire.asked(),
+            is_outage.then_some(Output::Disconnect(wire.conn))
+        );
     }
 }
 
