@@ -922,7 +922,7 @@ fn waits_for_the_former_holder(request: AcquireRequest) {
     );
 }
 
-/// The try uses the subscription of an earlier waiter, and a counter makes it ask a second time.
+/// The single try reuses the subscription of an earlier waiter. Its token is too low, so it needs a second round.
 #[test]
 fn a_single_try_fails_if_it_finds_a_deleted_key() {
     let mut world = waiting_with(World::request(Wait::Until(at(10))));

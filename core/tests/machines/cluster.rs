@@ -1232,7 +1232,7 @@ fn waiters_subscribe_to_the_channel_of_the_slot() {
     assert!(sent.starts_with("*2\r\n$12\r\nSUNSUBSCRIBE\r\n"), "{sent}");
 }
 
-/// After such a reply, the client can't tell which command the next one belongs to.
+/// After such a reply, the client can't tell which command the next reply belongs to.
 #[test]
 fn an_unexpected_answer_to_an_unsubscribe_ends_the_connection() {
     for answer in [DONE, "-ERR one\r\n-ERR two\r\n"] {

@@ -45,7 +45,7 @@ fn lose(client: &BlockingClient, guard: &BlockingGuard) {
 
 #[test]
 fn a_lock_of_several_keys_is_extended_and_keeps_another_client_out() {
-    let (short, long) = (Duration::from_millis(50), Duration::from_secs(5));
+    let long = Duration::from_secs(30);
     let fleet = Fleet::start(3);
     let (holder, other) = (client(&fleet), client(&fleet));
     other.ready(long).unwrap();
@@ -57,7 +57,8 @@ fn a_lock_of_several_keys_is_extended_and_keeps_another_client_out() {
         matches!(status.holder, Holder::Held { left, .. } if left > Some(long / 2)),
         "{status:?}"
     );
-    assert!(other.lock("b").acquire_within(short).is_err());
+    let error = other.lock("b").try_acquire().unwrap_err();
+    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
     guard.release();
     other.lock("b").acquire_within(long).unwrap().release();
     holder.close(long);

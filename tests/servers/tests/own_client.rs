@@ -56,7 +56,7 @@ impl Program {
         program
     }
 
-    /// Takes more steps than any request needs. Returns the event of a lock, if there was one.
+    /// Runs 100 steps, enough for any request. Returns the event of a lock, if there was one.
     fn run(&mut self) -> Option<Event> {
         let mut found = None;
         for _ in 0..100 {

@@ -396,12 +396,10 @@ fn a_client_hangs_up_on_a_sentinel_that_sends_without_end() {
     encode::command(&mut answers, &[b"127.0.0.1", port.as_bytes()]);
     stream.write_all(&answers).unwrap();
     let (flood, start) = ("*1\r\n$4\r\npong\r\n".repeat(20_000), Instant::now());
-    while stream.write_all(flood.as_bytes()).is_ok() {
-        assert!(
-            start.elapsed() < Duration::from_secs(5),
-            "the client still reads"
-        );
-    }
+    let limit = Duration::from_secs(5);
+    stream.set_write_timeout(Some(limit)).unwrap();
+    while start.elapsed() < limit && stream.write_all(flood.as_bytes()).is_ok() {}
+    assert!(start.elapsed() < limit, "the client has not hung up");
     smol::block_on(lock_on(&client, &primary));
 }
 

@@ -873,7 +873,7 @@ fn a_lock_of_parts_is_not_granted_with_a_part_that_has_expired() {
         world.freeze(1, SECOND / 2);
         let parts = MultiRequest::new([quick.lock("a").ttl(SECOND / 4), slow.lock("b")]);
         match world.run(parts.auto_extend(false).acquire_within(patience)) {
-            Ok(guard) => assert!(guard.is_held()),
+            Ok(guard) => assert!(guard.is_held() && !patience.is_zero()),
             Err(error) => {
                 let has_expired = matches!(error, AcquireError::Expired { .. });
                 assert!(has_expired && patience.is_zero(), "{error}");
@@ -1254,7 +1254,7 @@ fn an_idle_client_unlocks_a_key_after_a_failover_in_a_cluster() {
     }
 }
 
-/// From the second failover on, the new primary gets the number of a node that the client has dropped.
+/// From the second failover on, the new primary reuses the `NodeId` of a node that the client has dropped.
 #[test]
 fn a_client_follows_several_failovers_in_a_cluster() {
     let world = Hosts::new(4, 0).cluster();

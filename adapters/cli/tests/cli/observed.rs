@@ -79,7 +79,7 @@ fn a_scan_that_goes_in_a_circle_does_not_hang_the_list() {
             thread::spawn(move || scan_in_a_circle(&stream?));
         }
     });
-    let listed = outcome(quorlock_on("list", &[url], &["job:*"]));
+    let listed = outcome(quorlock_on("list", &[url], &["--wait=20s", "job:*"]));
     assert_eq!(listed.code(), 69);
     assert!(
         listed.stderr.contains("same cursor twice"),
