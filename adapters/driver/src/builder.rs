@@ -249,12 +249,11 @@ impl Builder {
             }
         }
         let mut config = self.config;
-        let id: [u8; 16] = random()?;
+        let id = random_id()?;
         config.client_id = ClientId::from_random(id);
         let name = self.client_name.as_deref().unwrap_or("quorlock");
         let name = name.replace(|it: char| !it.is_ascii_graphic(), "_");
         let name = format!("{name}@{:08x}", u128::from_be_bytes(id) >> 96);
-        config.seed = u64::from_ne_bytes(random()?);
         let largest_reply = config.decode_limits().frame;
         let connections = self.nodes.iter();
         let connections =
@@ -269,6 +268,7 @@ impl Builder {
         }
         let votes_needed = config.votes_needed()?;
         let runtime = (self.runtime)().map_err(BuildError::Runtime)?;
+        config.seed = runtime.random();
         let clock = CoreClock::new(&*runtime);
         let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
         let mut state =
@@ -318,9 +318,9 @@ fn cluster_of(seeds: &[NodeUrl]) -> Result<Option<ClusterConfig>, BuildError> {
     Ok(Some(cluster))
 }
 
-/// Random bytes from the system.
-fn random<const N: usize>() -> Result<[u8; N], BuildError> {
-    let mut bytes = [0; N];
+/// The id of a client, from the random numbers of the system.
+fn random_id() -> Result<[u8; 16], BuildError> {
+    let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| BuildError::Random(io::Error::other(error)))?;
     Ok(bytes)
 }
@@ -394,6 +394,6 @@ mod tests {
 
     #[test]
     fn clients_differ_in_their_random_numbers() {
-        assert_ne!(random::<16>().unwrap(), random::<16>().unwrap());
+        assert_ne!(random_id().unwrap(), random_id().unwrap());
     }
 }

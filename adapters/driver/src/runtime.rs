@@ -75,6 +75,13 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     fn is_simulated(&self) -> bool {
         false
     }
+
+    /// A random number for pauses, and for the choice of a permit. A simulation draws it from its seed, so that it can repeat a
+    /// run. The id of a client always comes from the system, because two clients with one id could hold the same lock.
+    fn random(&self) -> u64 {
+        // without random numbers, `Builder::build` has already failed
+        getrandom::u64().unwrap_or_default()
+    }
 }
 
 /// A future that is ready once its time has come, and that can be reset.

@@ -201,8 +201,7 @@ impl PendingParts {
             Some(Duration::ZERO) => Wait::Try,
             Some(patience) => Wait::Until(Instant::ORIGIN + patience),
         };
-        // without random numbers, two callers may refuse each other for longer
-        let seed = getrandom::u64().unwrap_or_default();
+        let seed = client.runtime().random();
         let part = |(place, request)| PendingPart {
             place,
             request,

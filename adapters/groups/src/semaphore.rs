@@ -112,10 +112,8 @@ impl Semaphore {
         let names = permits.iter().map(|it| (it.client(), it.keys().ok()));
         Self {
             queue: CallerQueue::named(names.collect::<Vec<_>>(), SEARCHERS),
+            origin: Arc::new(AtomicUsize::new(permits.first().map_or(0, random))),
             permits,
-            origin: Arc::new(AtomicUsize::new(
-                getrandom::u32().unwrap_or_default() as usize
-            )),
         }
     }
 
@@ -279,8 +277,7 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
         }
         if tried == permits.len() {
             // callers begin with neighbouring permits, and would go on to try the same ones at the same time
-            let random = getrandom::u32().unwrap_or_default() as usize;
-            let start = random % tries.waiting.len().max(1);
+            let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
             tries.waiting.rotate_left(start);
         }
         if tried >= permits.len() {
@@ -326,6 +323,11 @@ async fn sleep_on(permit: &Request, span: Duration) -> bool {
     let client = permit.client();
     let timer = client.runtime().timer(client.runtime().now() + span);
     matches!(select(pin!(closed(client)), timer).await, Either::Right(_))
+}
+
+/// A random number of 32 bits, from the runtime of this permit.
+fn random(permit: &Request) -> usize {
+    (permit.client().runtime().random() >> 32) as usize
 }
 
 /// Tries each of these permits once, until one is free.

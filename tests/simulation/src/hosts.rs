@@ -1,5 +1,5 @@
 //! Runs programs that use the driver in a simulated world: nodes in memory, links with delays, and a clock that jumps to the next
-//! event. The driver draws its own random numbers, so that two runs differ.
+//! event. The same seed gives the same delays and pauses. Only the ids of the clients differ, which may decide a tie in a fair queue.
 
 use core::future::poll_fn;
 use core::net::SocketAddr;
@@ -55,6 +55,8 @@ struct State {
     /// Until when an address refuses new connections; see [`Hosts::partition`].
     barred: BTreeMap<SocketAddr, Duration>,
     random: Rng,
+    /// For [`Runtime::random`].
+    for_drivers: Rng,
     /// See [`Hosts::rough`].
     is_rough: bool,
     /// See [`Hosts::uneven`].
@@ -106,7 +108,7 @@ struct Link {
 }
 
 impl Hosts {
-    /// Creates a world with this many nodes. Only the delays of messages and [`random`](Self::random) depend on the seed.
+    /// Creates a world with this many nodes.
     #[must_use]
     pub fn new(nodes: usize, seed: u64) -> Self {
         let node = |index: usize| {
@@ -134,6 +136,7 @@ impl Hosts {
                 links: Vec::new(),
                 barred: BTreeMap::new(),
                 random: Rng::with_seed(seed),
+                for_drivers: Rng::with_seed(!seed),
                 is_rough: false,
                 is_uneven: false,
                 readings: 0,
@@ -546,6 +549,10 @@ impl Runtime for Hosts {
 
     fn is_simulated(&self) -> bool {
         true
+    }
+
+    fn random(&self) -> u64 {
+        self.state().for_drivers.u64(..)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Random programs call the whole API of the driver, in a rough world. They drop futures at any point, and close or drop clients
-//! that others still use. The driver draws its own random numbers, so a seed may have to run several times to fail again.
+//! that others still use. The ids of the clients do not depend on the seed, so a seed may have to run several times to fail again.
 //!
 //! ```text
 //! QUORLOCK_SEEDS=10000 cargo test -p quorlock-simulation --test callers
@@ -446,6 +446,10 @@ impl Runtime for EndingRuntime {
 
     fn is_simulated(&self) -> bool {
         true
+    }
+
+    fn random(&self) -> u64 {
+        Runtime::random(&self.world)
     }
 }
 

@@ -1372,6 +1372,27 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     assert!((1..100).contains(&failures), "{failures} failures");
 }
 
+/// Otherwise a test could fail in one run of many, and its seed would not show why.
+#[test]
+fn a_seed_repeats_the_pauses_of_clients_and_their_choice_of_a_permit() {
+    let run = |seed| {
+        let world = Hosts::new(3, seed).uneven();
+        let tasks = connected::<4>(&world).map(|client| {
+            world.spawn(async move {
+                let both = MultiRequest::new(["a", "b"].map(|key| client.lock(key)));
+                both.acquire().await.unwrap().release().await;
+                let permit = Semaphore::new(&client, "permit", 1_000)
+                    .acquire()
+                    .await
+                    .unwrap();
+                (permit.key().to_vec(), permit.token())
+            })
+        });
+        tasks.map(|task| world.run(task))
+    };
+    assert!(always(|seed| run(seed) == run(seed)));
+}
+
 /// Another client takes the two keys in turn, so that it always holds one of the two parts.
 #[test]
 fn a_lock_of_busy_parts_reports_a_holder() {
