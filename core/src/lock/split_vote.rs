@@ -212,7 +212,10 @@ fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) 
         // An adoption needs the slow nodes, because only nodes with the detached owner's key can grant it. But it does not wait
         // if a node has a young key: that key may belong to another adoption, which is waiting too.
         let held = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
-        return held.is_empty() || has_only_old_keys(history, round, request.ttl);
+        // a node that refuses only our token has the detached owner's key, so it can grant the next round
+        let willing = round.granted.union(round.token_too_low);
+        return !round.group.suffices_with(willing)
+            && (held.is_empty() || has_only_old_keys(history, round, request.ttl));
     }
     // a single try has no later round, and an old key on a minority of the nodes must not make it fail
     request.wait == Wait::Try && has_only_old_keys(history, round, request.ttl)

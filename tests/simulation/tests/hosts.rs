@@ -2058,7 +2058,9 @@ fn one_of_two_workers_adopts_a_ticket_although_a_node_is_frozen() {
             let ticket = ticket.clone();
             world.spawn(async move { worker.adopt(&ticket).await })
         });
-        workers.map(|it| world.run(it)).iter().flatten().count() == 1
+        let guards: Vec<_> = workers.into_iter().flat_map(|it| world.run(it)).collect();
+        // a round that waits for the frozen node takes half of the lease
+        matches!(&guards[..], [winner] if winner.grant().waited < SECOND / 2)
     }));
 }
 
