@@ -435,7 +435,13 @@ fn release(run: &mut Run<'_, '_>) -> CommandResult {
         run.redis(&[b"DEL", run.key(number)?])?;
     }
     for (number, _) in released {
-        run.publish(locks.len() + number, 2 * locks.len() + 1, b"free");
+        if locks.len() > 1 && run.arguments.len() == locks.len() {
+            let key: &[u8] = run.key(number)?;
+            let channel = [key, b":quorlock-free:{", key, b"}"].concat();
+            let _ = run.redis(&[b"PUBLISH", &channel, b"free"]);
+        } else {
+            run.publish(locks.len() + number, 2 * locks.len() + 1, b"free");
+        }
     }
     if codes.iter().all(|code| *code == 1) {
         return Ok(Response::Integer(1));

@@ -38,8 +38,11 @@ const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 /// one.
 const PENDING_WAITS: u8 = 2;
 
-/// The most commands that are sent as one: meanwhile the server does nothing else.
-const MOST_COALESCED: usize = 32;
+/// The most releases in one call. Meanwhile the server does nothing else.
+const MOST_RELEASES: usize = 128;
+
+/// The most counters in one `ZADD`.
+const MOST_COUNTERS: usize = 32;
 
 /// If a `ZADD` raises only some of its counters, each of its locks needs two more round trips with a script. So for a while, a
 /// `ZADD` then has at most this many counters. A lower limit would leave many more commands unanswered, and so less capacity for
@@ -534,14 +537,17 @@ impl CoreClient {
     /// command overtakes a release of the same key. Only `TIME` and `SET` overtake a `ZADD`.
     fn send_or_coalesce(&mut self, command: Command) {
         let operation = command.operation();
-        let goes_with = |others: &[Command]| {
-            others.len() < MOST_COALESCED
-                && others.first().is_none_or(|first| first.to == command.to)
+        let goes_with = |others: &[Command], most| {
+            others.len() < most && others.first().is_none_or(|first| first.to == command.to)
         };
         if operation == Operation::RaiseCounter {
-            let is_full =
-                self.raises.len() >= FEW_COUNTERS && self.locks.cx.now < self.few_counters_until;
-            if is_full || !goes_with(&self.raises) {
+            let is_careful = self.locks.cx.now < self.few_counters_until;
+            let most = if is_careful {
+                FEW_COUNTERS
+            } else {
+                MOST_COUNTERS
+            };
+            if !goes_with(&self.raises, most) {
                 self.send_raises();
             }
             self.raises.push(command);
@@ -551,7 +557,9 @@ impl CoreClient {
         // keys often differ only at their ends, so comparing the last bytes first saves most calls of `memcmp`
         let last = command.keys.first().last();
         let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;
-        if coalesces && !goes_with(&self.releases)
+        // the reply may be an array with a code for each release
+        let most = MOST_RELEASES.min(self.config.limits.decoder.elements.saturating_sub(1));
+        if coalesces && !goes_with(&self.releases, most)
             || command.keys.are_several()
             || self.releases.iter().any(is_next)
         {
@@ -576,7 +584,12 @@ impl CoreClient {
             && options.all(|options| options.takes_several_releases())
         {
             self.scratch.clear();
-            Command::encode_releases(&releases, &mut self.scratch);
+            let mut infos = first
+                .to
+                .iter()
+                .filter_map(|it| self.locks.cx.nodes.info(it));
+            let may_read_info = infos.all(|it| it.cannot_read_info.is_none());
+            Command::encode_releases(&releases, may_read_info, &mut self.scratch);
             self.transmit_coalesced(&releases);
         } else {
             for release in &releases {

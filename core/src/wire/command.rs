@@ -5,7 +5,9 @@ use core::slice;
 use bytes::BytesMut;
 use quorlock_resp::encode;
 
-use super::key_names::{CHANNEL, COUNTERS, QUEUE, counter, encode_counters, encode_name};
+use super::key_names::{
+    CHANNEL, COUNTERS, QUEUE, counter, encode_counters, encode_name, has_brace,
+};
 use super::script::{self, Script};
 use crate::keys::Keys;
 use crate::lock::fairness::FairQueue;
@@ -16,6 +18,10 @@ use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lead};
 use crate::util::slab::Id;
+
+/// A call with this many releases leaves out their channels, and the script looks for waiters in the server's list of channels. For
+/// fewer releases, that costs more than it saves, because the script must first ask `INFO` for the length of the list.
+const MANY_RELEASES: usize = 48;
 
 /// Asks a server for any answer.
 pub(crate) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -275,9 +281,15 @@ impl Command {
 
     /// Appends one call of the script for several releases. Only for nodes that [support
     /// this](NodeOptions::takes_several_releases). The reply is 1 if all locks were released, or a code for each.
-    pub(crate) fn encode_releases(releases: &[Self], out: &mut BytesMut) {
+    ///
+    /// Unless `may_read_info` is set, the script does not call `INFO`. The server would log each refusal.
+    pub(crate) fn encode_releases(releases: &[Self], may_read_info: bool, out: &mut BytesMut) {
         let count = releases.len();
-        script::RELEASE.begin_call(false, count, 2 * count, out);
+        let names_channels = count < MANY_RELEASES
+            || !may_read_info
+            || releases.iter().any(|it| has_brace(it.keys.first()));
+        let channels = if names_channels { count } else { 0 };
+        script::RELEASE.begin_call(false, count, count + channels, out);
         for release in releases {
             encode::bulk(out, release.keys.first());
         }
@@ -286,7 +298,7 @@ impl Command {
                 encode::bulk(out, &owner.text());
             }
         }
-        for release in releases {
+        for release in releases.iter().take(channels) {
             encode_name(out, release.keys.first(), CHANNEL);
         }
     }

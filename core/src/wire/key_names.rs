@@ -59,7 +59,7 @@ pub(crate) fn encode_name(out: &mut BytesMut, key: &[u8], suffix: &[u8]) {
 ///
 /// `ending` is room for the four bytes of the last form.
 fn name_parts<'a>(key: &'a [u8], suffix: &'a [u8], ending: &'a mut [u8; 4]) -> [&'a [u8]; 5] {
-    if !key.iter().any(|byte| matches!(byte, b'{' | b'}')) {
+    if !has_brace(key) {
         [key, suffix, b":{", key, b"}"]
     } else if hash_tag(key).is_some() {
         [key, suffix, b"", b"", b""]
@@ -67,6 +67,11 @@ fn name_parts<'a>(key: &'a [u8], suffix: &'a [u8], ending: &'a mut [u8; 4]) -> [
         *ending = ending_for_slot(HashSlot::of(key), &[key, suffix]);
         [key, suffix, ending, b"", b""]
     }
+}
+
+/// Whether a key has a brace. For a key without one, `release.lua` can work out the name of the channel itself.
+pub(crate) fn has_brace(key: &[u8]) -> bool {
+    key.iter().any(|byte| matches!(byte, b'{' | b'}'))
 }
 
 /// The key that a channel belongs to; `None` if it is not one of our channels.

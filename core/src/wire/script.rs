@@ -75,7 +75,7 @@ pub const INSPECT: Script = Script {
 
 /// Releases locks, which may belong to several owners.
 pub const RELEASE: Script = Script {
-    sha: "a8a1cae3b15afacb8e65ecbe103099bf26ed2500",
+    sha: "16c7231d5b8fb4754dcaadddc2c649319b2eb178",
     text: include_str!("release.lua"),
 };
 

@@ -227,15 +227,21 @@ fn a_release_follows_its_acquire_without_waiting_for_the_answer() {
 
 /// Acquires two locks and releases both at once. Returns the bytes of the releases.
 fn two_released() -> (Wire, String) {
-    let mut wire = Wire::ready(config(1));
+    released_together(config(1), ["a", "b"].map(String::from))
+}
+
+fn released_together(config: Config, keys: impl IntoIterator<Item = String>) -> (Wire, String) {
+    let mut wire = Wire::ready(config);
     let ttl = Ttl::new(millis(TTL)).unwrap();
-    let locks = ["a", "b"].map(|key| {
-        let request = AcquireRequest::new(key, ttl);
-        wire.client.acquire(wire.now, request).unwrap()
-    });
+    let acquire = |key| {
+        wire.client
+            .acquire(wire.now, AcquireRequest::new(key, ttl))
+            .unwrap()
+    };
+    let locks: Vec<_> = keys.into_iter().map(acquire).collect();
     wire.sent();
-    wire.receive(&"*3\r\n:1\r\n:0\r\n:17\r\n".repeat(2));
-    assert_eq!(wire.events().len(), 2);
+    wire.receive(&"*3\r\n:1\r\n:0\r\n:17\r\n".repeat(locks.len()));
+    assert_eq!(wire.events().len(), locks.len());
     for lock in locks {
         wire.client.release(wire.now, lock).unwrap();
     }
@@ -249,6 +255,22 @@ fn verdicts(events: &[Event]) -> Vec<Verdict<quorlock_core::Instant>> {
         other => panic!("{other:?}"),
     };
     events.iter().map(verdict).collect()
+}
+
+#[test]
+fn a_call_has_no_more_releases_than_its_reply_may_have_codes() {
+    for (elements, expected) in [(4_096, [128, 22]), (100, [99, 51])] {
+        let mut config = config(1);
+        config.limits.decoder.elements = elements;
+        let (mut wire, sent) = released_together(config, (0..150).map(|it| it.to_string()));
+        let calls = commands(sent.as_bytes());
+        let counts: Vec<usize> = calls.iter().map(|it| it[2].parse().unwrap()).collect();
+        assert_eq!(counts, expected);
+        for count in counts {
+            wire.receive(&format!("*{count}\r\n{}", ":0\r\n".repeat(count)));
+        }
+        assert_eq!(verdicts(&wire.events()), [Verdict::ExpiredEarlier; 150]);
+    }
 }
 
 #[test]

@@ -28,6 +28,7 @@ on_each_make!(
     a_short_pause_of_writes_does_not_stop_the_handshake,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
+    many_releases_in_one_call_reach_their_waiters,
 );
 
 fn client(url: &str, fencing: Fencing) -> Client {
@@ -140,6 +141,50 @@ fn a_release_deletes_and_reports_only_our_keys(plain: &Options) {
                 let is_told = waiter.call(&["PING"]).bytes().ends_with(b"free\r\n");
                 assert_eq!(is_told, is_released(lock), "{subscribe} {lock}, {locks:?}");
             }
+        }
+    }
+}
+
+/// The script finds the waiters with `PUBSUB CHANNELS` only if that is allowed and cheap. Otherwise it uses `PUBSUB NUMSUB`.
+fn many_releases_in_one_call_reach_their_waiters(plain: &Options) {
+    // locks, the end of each key, channels of other programs, a permission, and whether the script lists the channels
+    for case @ (locks, tag, others, permission, lists) in [
+        (100, "", 0, "+info", true),
+        (100, ":quorlock-free", 40, "+info", true),
+        (100, "", 60, "+info", false),
+        (10, "", 0, "+info", false),
+        (100, "{tag}", 0, "+info", false),
+        (100, "", 0, "-info", false),
+        (100, "", 0, "-pubsub|channels", false),
+    ] {
+        let server = Server::start(plain);
+        let [mut admin, mut waiter] = [(); 2].map(|()| Connection::to(&server));
+        admin.order(&["ACL", "SETUSER", "default", permission]);
+        let key = |number| format!("job-{number}{tag}");
+        let channel = |number| match (key(number), tag) {
+            (key, "{tag}") => format!("{key}:quorlock-free"),
+            (key, _) => format!("{key}:quorlock-free:{{{key}}}"),
+        };
+        let others = (0..others).map(|length| "x".repeat(length));
+        for channel in others.chain([0, 1, locks - 1, locks].map(channel)) {
+            waiter.call(&["SUBSCRIBE", &channel]);
+        }
+        let client = client(&server.url(), Fencing::On);
+        let take = |number| smol::block_on(client.lock(key(number)).acquire_within(PATIENCE));
+        let _guards: Vec<_> = (0..locks).map(|it| take(it).unwrap()).collect();
+        admin.order(&["SET", &key(1), "another owner"]);
+        admin.order(&["ACL", "LOG", "RESET"]);
+        smol::block_on(client.close(PATIENCE));
+
+        assert_eq!(keys(&server), [key(1)], "{case:?}");
+        let refusals = format!("{:?}", admin.call(&["ACL", "LOG"]).value());
+        assert!(!refusals.contains("\"info\""), "{refusals}");
+        admin.order(&["ACL", "SETUSER", "default", "+info"]);
+        let counts = ["pubsub|channels", "pubsub|numsub", "publish"].map(|it| calls(&server, it));
+        assert_eq!(counts, [lists.into(), (!lists).into(), 2], "{case:?}");
+        for number in [0, locks - 1] {
+            let message = format!("{:?}", waiter.receive().unwrap().value());
+            assert!(message.contains(&channel(number)), "{case:?}: {message}");
         }
     }
 }

@@ -801,6 +801,21 @@ fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
     }));
 }
 
+/// A hundred releases go out as one call, without the names of their channels.
+#[test]
+fn a_waiter_is_woken_if_its_key_is_released_together_with_many_others() {
+    let world = Hosts::new(3, 0);
+    let [holder, waiter] = [(); 2].map(|()| world.builder().build().unwrap());
+    let take = |number| world.run(holder.lock(format!("job-{number}")).acquire());
+    let _guards: Vec<_> = (0..100).map(|it| take(it).unwrap()).collect();
+    let waiting = world.spawn(waiter.lock("job-50").acquire());
+    world.clone().run(async move {
+        world.sleep(SECOND / 2).await;
+        holder.close(SECOND).await;
+        let _guard = within(&world, SECOND / 2, waiting).await.unwrap().unwrap();
+    });
+}
+
 /// The node of the first part is frozen, so its renewal stays open. The key of the second part is gone.
 #[test]
 fn the_renewal_of_a_lock_of_parts_reports_a_loss_at_once() {

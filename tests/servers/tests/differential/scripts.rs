@@ -109,6 +109,9 @@ fn hand_over(rng: &mut Rng, scene: &Scene) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
 fn release(rng: &mut Rng) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let keys = locks(rng);
     let mut arguments: Vec<_> = keys.iter().map(|_| owner(rng)).collect();
+    if keys.len() > 1 && rng.bool() {
+        return (keys, arguments);
+    }
     arguments.extend(keys.iter().map(|_| b"channel".to_vec()));
     if rng.bool() {
         arguments.push(b"sharded".into());
