@@ -92,6 +92,8 @@ pub(crate) enum State {
     BackingOff(RetryPlan),
     /// Another lock of this client wants or holds the key. The number sorts this lock in the key queue.
     Queued(u64),
+    /// The nodes are busy, or are connecting. The round starts when they have capacity.
+    WaitingForCapacity { gives_up_at: Instant },
 }
 
 /// What [`Locks`](crate::commands::Locks) has to do after an acquisition has acted.
@@ -122,8 +124,6 @@ pub(crate) struct RetryPlan {
     pub(super) blocked_on: NodeSet,
     /// The message of a release has named this waiter as the next one in the fair queue.
     pub(super) is_next: bool,
-    /// The nodes are busy, or are connecting. The round starts when they have capacity, and at `at` the lock gives up.
-    pub(super) no_capacity: bool,
 }
 
 impl RetryPlan {
@@ -134,13 +134,12 @@ impl RetryPlan {
             no_quorum: false,
             blocked_on: NodeSet::EMPTY,
             is_next: false,
-            no_capacity: false,
         }
     }
 
     /// Whether the lock waits for a latch; see [`Acquisition::wait_for_latch`].
     pub(super) fn waits_for_latch(&self) -> bool {
-        self.at == Instant::NEVER && !self.no_capacity
+        self.at == Instant::NEVER
     }
 }
 
@@ -198,6 +197,7 @@ impl Acquisition {
             }
             State::BackingOff(plan) => plan.at,
             State::Queued(_) => Instant::NEVER,
+            State::WaitingForCapacity { gives_up_at } => *gives_up_at,
         };
         own.min(self.request.wait.deadline())
     }
@@ -225,10 +225,10 @@ impl Acquisition {
             }
             // the lock waits for another one, so its own last round is out of date
             State::BackingOff(plan) if plan.waits_for_latch() => Next::FailQueued(None),
-            State::BackingOff(_) if is_past_deadline => self.fail_between_rounds(cx, None),
-            State::BackingOff(plan) if plan.no_capacity => {
-                Next::FailQueued(Some(AcquireFailure::Unreachable))
+            State::BackingOff(_) | State::WaitingForCapacity { .. } if is_past_deadline => {
+                self.fail_between_rounds(cx, None)
             }
+            State::WaitingForCapacity { .. } => Next::FailQueued(Some(AcquireFailure::Unreachable)),
             State::BackingOff(_) => self.start_round(cx),
             State::Queued(_) => Next::FailQueued(None),
         }
@@ -283,10 +283,7 @@ impl Acquisition {
                 Wait::Try => ends,
                 Wait::Forever | Wait::Until(_) => self.request.wait.deadline(),
             };
-            self.state = State::BackingOff(RetryPlan {
-                no_capacity: true,
-                ..RetryPlan::at(gives_up_at)
-            });
+            self.state = State::WaitingForCapacity { gives_up_at };
             return Next::Stay;
         }
         if self.request.adopts.is_some() {
@@ -547,7 +544,7 @@ impl Acquisition {
                 }
                 self.decide(cx)
             }
-            State::BackingOff(_) if is_current => {
+            State::BackingOff(_) | State::WaitingForCapacity { .. } if is_current => {
                 let is_contended = matches!(
                     answer,
                     Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_))
@@ -559,7 +556,10 @@ impl Acquisition {
                 self.on_contended_after_round(cx, node)
             }
             // the answer is for an earlier round, whose release will undo any grant
-            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
+            State::Acquiring(_)
+            | State::BackingOff(_)
+            | State::Queued(_)
+            | State::WaitingForCapacity { .. } => Next::Stay,
         }
     }
 
@@ -593,15 +593,9 @@ impl Acquisition {
             Ok(AcquireReply::NotNext(left)) => (Vote::Contended, Problem::NotNext(left)),
             Ok(AcquireReply::TokenTooHigh) => (Vote::FailedWithoutKey, Problem::TokenTooHigh),
             Ok(AcquireReply::TokenTooLow(counter)) => {
-                let pending = match self.state {
-                    State::Acquiring(round) => Some(round),
-                    State::BackingOff(_) | State::Queued(_) => None,
-                };
-                if self
-                    .history_mut()
-                    .counters
-                    .raise_or_ignore(cx, node, counter, pending)
-                {
+                let pending = self.pending_round().copied();
+                let counters = &mut self.history_mut().counters;
+                if counters.raise_or_ignore(cx, node, counter, pending) {
                     (Vote::TokenTooLow, Problem::TokenTooLow)
                 } else {
                     (Vote::FailedWithoutKey, Problem::CounterAhead)
@@ -658,11 +652,20 @@ impl Acquisition {
         }
     }
 
+    const fn pending_round(&self) -> Option<&Round> {
+        match &self.state {
+            State::Acquiring(round) => Some(round),
+            State::BackingOff(_) | State::Queued(_) | State::WaitingForCapacity { .. } => None,
+        }
+    }
+
     /// The pending round, or else the last lost one.
     pub(super) fn latest_round(&mut self) -> Option<&mut Round> {
         match &mut self.state {
             State::Acquiring(round) => Some(round),
-            State::BackingOff(_) | State::Queued(_) => self.history.as_mut()?.last_round.as_mut(),
+            State::BackingOff(_) | State::Queued(_) | State::WaitingForCapacity { .. } => {
+                self.history.as_mut()?.last_round.as_mut()
+            }
         }
     }
 
@@ -874,10 +877,7 @@ impl Acquisition {
 
     /// The release of what the pending round has taken or may still take.
     pub(crate) fn cancel(&self, cx: &Context) -> Option<PendingRelease> {
-        match &self.state {
-            State::Acquiring(round) => self.release_of(cx, round),
-            State::BackingOff(_) | State::Queued(_) => None,
-        }
+        self.release_of(cx, self.pending_round()?)
     }
 
     /// Fails an acquisition because the client is closed.
@@ -888,7 +888,9 @@ impl Acquisition {
                 self.release_round(cx, &round, false);
                 self.fail(cx, &round, reason)
             }
-            State::BackingOff(_) => self.fail_between_rounds(cx, Some(reason)),
+            State::BackingOff(_) | State::WaitingForCapacity { .. } => {
+                self.fail_between_rounds(cx, Some(reason))
+            }
             State::Queued(_) => Next::FailQueued(Some(reason)),
         }
     }
@@ -921,7 +923,10 @@ impl Acquisition {
                 self.on_voter_back(cx, blocked_on);
                 Next::Stay
             }
-            State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => Next::Stay,
+            State::Acquiring(_)
+            | State::BackingOff(_)
+            | State::Queued(_)
+            | State::WaitingForCapacity { .. } => Next::Stay,
         }
     }
 
@@ -999,7 +1004,7 @@ impl Acquisition {
             State::Acquiring(round) if round.decision() == Decision::Lost => {
                 return self.decide(cx);
             }
-            State::BackingOff(plan) if plan.no_capacity => {
+            State::WaitingForCapacity { .. } => {
                 cx.waiting_rounds.regroup(self.id.index(), group);
             }
             State::BackingOff(plan) if plan.no_quorum => {

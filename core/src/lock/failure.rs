@@ -134,8 +134,10 @@ impl Acquisition {
         let round = match &self.state {
             State::Acquiring(round) => Some(self.history().last_round.unwrap_or(*round)),
             // an immediate retry waits for capacity, so the last token is not the reason
-            State::BackingOff(_) if self.retry_waits_for_capacity() => None,
-            State::BackingOff(_) | State::Queued(_) => self.history().last_round,
+            _ if self.retry_waits_for_capacity() => None,
+            State::BackingOff(_) | State::Queued(_) | State::WaitingForCapacity { .. } => {
+                self.history().last_round
+            }
         };
         let group = cx.group(&self.request.keys, cx.nodes.eligible);
         let has_quorum = group.suffices_with(cx.nodes.eligible);

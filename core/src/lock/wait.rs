@@ -79,7 +79,6 @@ impl Acquisition {
             no_quorum,
             blocked_on,
             is_next,
-            no_capacity: false,
         });
         Next::Paused
     }
@@ -122,7 +121,7 @@ impl Acquisition {
         let (State::BackingOff(plan), Some(last)) = (&mut self.state, last) else {
             return Next::Stay;
         };
-        if plan.no_capacity || last.freed.contains(node) {
+        if last.freed.contains(node) {
             return Next::Stay;
         }
         plan.blocked_on.insert(node);
@@ -187,7 +186,7 @@ impl Acquisition {
                     return self.wake(cx, blocked_on);
                 }
             }
-            State::Acquiring(_) | State::Queued(_) => {}
+            State::Acquiring(_) | State::Queued(_) | State::WaitingForCapacity { .. } => {}
         }
         Next::Stay
     }
@@ -311,9 +310,7 @@ impl Acquisition {
 
     /// Makes sure that the next round starts at `at` or earlier, if the lock is in a pause.
     fn try_again(&mut self, at: Instant) {
-        if let State::BackingOff(plan) = &mut self.state
-            && !plan.no_capacity
-        {
+        if let State::BackingOff(plan) = &mut self.state {
             plan.at = plan.at.min(at);
         }
     }
@@ -420,7 +417,7 @@ impl Acquisition {
 
     /// Whether the lock waits until the nodes have capacity for its round.
     pub(super) const fn waits_for_capacity(&self) -> bool {
-        matches!(self.state, State::BackingOff(plan) if plan.no_capacity)
+        matches!(self.state, State::WaitingForCapacity { .. })
     }
 
     /// Whether an immediate retry waits until the nodes have capacity.
@@ -431,18 +428,18 @@ impl Acquisition {
     /// Starts the round that has waited for capacity, unless the lock will give up before the round can end. Otherwise, in a long
     /// overload, all capacity would go to locks that are about to give up.
     pub(crate) fn on_capacity(&mut self, cx: &mut Context) -> Next {
-        let State::BackingOff(plan) = self.state else {
+        let State::WaitingForCapacity { gives_up_at } = self.state else {
             return Next::Stay;
         };
         // Start no round that will probably end too late. But one slow round may be an exception, so a lock with half of its time
         // left always starts one.
         let needed = (cx.round_took * 2).min(cx.now.duration_since(self.requested));
-        if plan.at < cx.now + needed {
+        if gives_up_at < cx.now + needed {
             return Next::Stay;
         }
         match self.request.wait {
             // a single try takes no longer than one round, including its wait for busy nodes
-            Wait::Try => self.ask_nodes_until(cx, plan.at),
+            Wait::Try => self.ask_nodes_until(cx, gives_up_at),
             Wait::Forever | Wait::Until(_) => self.start_round(cx),
         }
     }
