@@ -375,7 +375,7 @@ impl Context {
                 }
             }
         }
-        self.on_release_timeout(id);
+        self.resume_release(id);
     }
 
     /// A node has answered a handover that included this release, or will not answer it.
@@ -404,7 +404,8 @@ impl Context {
         self.settle_release(id);
     }
 
-    pub(crate) fn on_release_timeout(&mut self, id: Id) {
+    /// Sends a release again if its pause is over, and then [settles](Self::settle_release) it.
+    pub(crate) fn resume_release(&mut self, id: Id) {
         let release = self.releases.get_mut(id);
         if release.is_some_and(|release| release.end_pause(self.now)) {
             self.retarget_release(id);

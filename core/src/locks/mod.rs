@@ -469,7 +469,7 @@ impl Locks {
         self.inspections.on_timeout(&mut self.cx);
         self.queues.on_timeout(&self.table, &mut self.cx);
         while let Some(id) = self.cx.releases.pop_due(now) {
-            self.cx.on_release_timeout(id);
+            self.cx.resume_release(id);
         }
         self.try_close();
     }
