@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Instant;
 
@@ -385,16 +385,23 @@ fn frozen_sentinels_do_not_delay_the_probe_of_a_silent_connection() {
     let _guard = smol::block_on(client.lock(KEY).acquire_within(Duration::from_secs(8))).unwrap();
 }
 
+/// Accepts a connection to a fake sentinel, and answers its first questions.
+fn name_primary(fake: &TcpListener, primary: &Server, epoch: u64) -> TcpStream {
+    let (mut stream, _) = fake.accept().unwrap();
+    let (epoch, port) = (epoch.to_string(), primary.port().to_string());
+    let mut answers = BytesMut::new();
+    encode::command(&mut answers, &[b"config-epoch", epoch.as_bytes()]);
+    encode::command(&mut answers, &[b"127.0.0.1", port.as_bytes()]);
+    stream.write_all(&answers).unwrap();
+    stream
+}
+
 #[test]
 fn a_client_hangs_up_on_a_sentinel_that_sends_without_end() {
     let primary = Server::start(&Options::new());
     let real = sentinel_of(&primary, 1, &Options::new());
     let (client, fake) = client_with_fake_sentinel(&real);
-    let (mut stream, _) = fake.accept().unwrap();
-    let mut answers = BytesMut::from("*0\r\n");
-    let port = primary.address().port().to_string();
-    encode::command(&mut answers, &[b"127.0.0.1", port.as_bytes()]);
-    stream.write_all(&answers).unwrap();
+    let mut stream = name_primary(&fake, &primary, 1);
     let (flood, start) = ("*1\r\n$4\r\npong\r\n".repeat(20_000), Instant::now());
     let limit = Duration::from_secs(5);
     stream.set_write_timeout(Some(limit)).unwrap();
@@ -496,12 +503,7 @@ fn a_client_pauses_after_a_sentinel_has_ended_an_old_connection() {
     let primary = Server::start(&Options::new());
     let good = sentinel_of(&primary, 5, &Options::new());
     let (_client, restarting) = client_with_fake_sentinel(&good);
-    let (mut socket, _) = restarting.accept().unwrap();
-    let mut replies = BytesMut::new();
-    encode::command(&mut replies, &[b"config-epoch", b"5"]);
-    let port = primary.port().to_string();
-    encode::command(&mut replies, &[b"127.0.0.1", port.as_bytes()]);
-    socket.write_all(&replies).unwrap();
+    let socket = name_primary(&restarting, &primary, 5);
     // longer than the shortest time between two connections
     thread::sleep(Duration::from_millis(1_200));
     let ended = Instant::now();

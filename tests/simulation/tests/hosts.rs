@@ -820,8 +820,7 @@ fn a_waiter_is_woken_if_its_key_is_released_together_with_many_others() {
 #[test]
 fn the_renewal_of_a_lock_of_parts_reports_a_loss_at_once() {
     let world = Hosts::new(2, 0);
-    let client = |node| world.empty_builder().nodes([node]).unwrap().build();
-    let [frozen, flushed] = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| client(it).unwrap());
+    let [frozen, flushed] = client_for_each_node(&world);
     let both = MultiRequest::new([frozen.lock("a"), flushed.lock("b")]);
     let guard = world.run(both.acquire()).unwrap();
     world.freeze(0, INTERVAL);

@@ -2,11 +2,13 @@
 
 use core::time::Duration;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::thread;
 
+use bytes::BytesMut;
+use quorlock_resp::{CommandDecoder, DecodeLimits};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::proxy::{Door, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
@@ -52,18 +54,18 @@ fn a_list_that_a_server_refuses_is_explained() {
 
 /// Answers each `SCAN` with one of two cursors, and hangs up after many commands.
 fn scan_in_a_circle(mut stream: &TcpStream) -> io::Result<()> {
-    let mut lines = BufReader::new(stream).lines().take(50_000);
-    let mut cursor = 1;
-    while let Some(line) = lines.next() {
-        if !line?.starts_with('*') {
-            continue;
-        }
-        match lines.nth(1).transpose()?.as_deref() {
-            Some("SCAN") => {
+    let mut decoder = CommandDecoder::new(DecodeLimits::DEFAULT);
+    let (mut input, mut chunk, mut cursor) = (BytesMut::new(), [0; 4_096], 1);
+    for _ in 0..5_000 {
+        let len = stream.read(&mut chunk)?;
+        input.extend(chunk.iter().take(len));
+        while let Some(command) = decoder.decode(&mut input).unwrap() {
+            if command.arguments().next() == Some(b"SCAN") {
                 cursor = 3 - cursor;
                 stream.write_all(format!("*2\r\n$1\r\n{cursor}\r\n*0\r\n").as_bytes())?;
+            } else {
+                stream.write_all(b"+OK\r\n")?;
             }
-            _ => stream.write_all(b"+OK\r\n")?,
         }
     }
     Ok(())
