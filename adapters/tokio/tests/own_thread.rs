@@ -58,3 +58,10 @@ fn a_task_that_never_sleeps_reads_what_has_arrived() {
     let polls = counted.recv().unwrap();
     assert!(polls <= 3, "the reply was read after {polls} polls");
 }
+
+/// With equal numbers, all clients would pause equally long, and split their votes again.
+#[test]
+fn runtimes_differ_in_their_random_numbers() {
+    let draw = || TokioRuntime::on_own_thread().unwrap().random();
+    assert_ne!(draw(), draw());
+}
