@@ -182,12 +182,15 @@ pub(super) fn nodes_to_skip(
         && !round.is_freed(cx.nodes.stragglers_at(cx.now).union(round.failed));
     // an adoption may wait for the whole round, because a second adoption would need the slow node too
     let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
+    // a node that refuses only our token can grant the next round
+    let willing = round.granted.union(round.token_too_low);
+    let lacks_votes = !round.group.suffices_with(willing);
     if protects_holder
         || may_wait_for_replicas(cx, round)
-        || is_alone && has_time && needs_slow_nodes(request, history, round)
+        || lacks_votes && is_alone && has_time && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
-    } else if may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
+    } else if lacks_votes && may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
         cx.nodes
             .stragglers_at(cx.now)
             .difference(history.known_alive)
@@ -212,10 +215,7 @@ fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) 
         // An adoption needs the slow nodes, because only nodes with the detached owner's key can grant it. But it does not wait
         // if a node has a young key: that key may belong to another adoption, which is waiting too.
         let held = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
-        // a node that refuses only our token has the detached owner's key, so it can grant the next round
-        let willing = round.granted.union(round.token_too_low);
-        return !round.group.suffices_with(willing)
-            && (held.is_empty() || has_only_old_keys(history, round, request.ttl));
+        return held.is_empty() || has_only_old_keys(history, round, request.ttl);
     }
     // a single try has no later round, and an old key on a minority of the nodes must not make it fail
     request.wait == Wait::Try && has_only_old_keys(history, round, request.ttl)

@@ -2219,3 +2219,20 @@ fn a_node_that_has_refused_a_token_as_too_high_gets_the_key_soon() {
         world.look(1, &"key".into()).is_some()
     }));
 }
+
+#[test]
+fn a_try_that_needs_only_a_higher_token_does_not_wait_for_a_frozen_node() {
+    let world = Hosts::new(5, 0);
+    world.set_ahead(1, SECOND / 5);
+    let client = world.builder().build().unwrap();
+    let [first, second] = client_for_each_node(&world);
+    world.clone().run(async move {
+        // the first node gets an old key, and the second one a high counter
+        first.lock("a").acquire().await.unwrap().detach().unwrap();
+        world.sleep(SECOND).await;
+        second.lock("a").acquire().await.unwrap().release().await;
+        world.freeze(4, INTERVAL);
+        let waited = client.lock("a").try_acquire().await.unwrap().grant().waited;
+        assert!(waited < SECOND / 10, "{waited:?}");
+    });
+}
