@@ -544,17 +544,18 @@ impl Acquisition {
                 }
                 self.decide(cx)
             }
-            State::BackingOff(_) | State::WaitingForCapacity { .. } if is_current => {
-                let is_contended = matches!(
-                    answer,
-                    Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_))
-                );
-                if !is_contended {
-                    return Next::Stay;
+            State::BackingOff(_) | State::WaitingForCapacity { .. } if is_current => match answer {
+                Ok(AcquireReply::HeldByOther(_) | AcquireReply::NotNext(_)) => {
+                    self.vote(cx, node, answer);
+                    self.on_contended_after_round(cx, node)
                 }
-                self.vote(cx, node, answer);
-                self.on_contended_after_round(cx, node)
-            }
+                Ok(AcquireReply::Granted | AcquireReply::TokenTooLow(_))
+                    if cx.nodes.stragglers.contains(node) =>
+                {
+                    self.on_free_straggler(cx, node)
+                }
+                Ok(_) | Err(_) => Next::Stay,
+            },
             // the answer is for an earlier round, whose release will undo any grant
             State::Acquiring(_)
             | State::BackingOff(_)

@@ -155,6 +155,30 @@ impl Acquisition {
         Next::Stay
     }
 
+    /// A straggler has shown that the key is free there, by a late answer or by a message. The lock did not count on this node
+    /// when it chose its pause. So it asks again soon if a quorum seems free now.
+    pub(crate) fn on_free_straggler(&mut self, cx: &mut Context, node: NodeId) -> Next {
+        let history = self.history();
+        if let (State::BackingOff(plan), Some(last)) = (self.state, &history.last_round)
+            && !plan.waits_for_latch()
+            && self.request.adopts.is_none()
+            && !self.could_win_without(cx, plan.blocked_on.union(node.into()))
+        {
+            let alive = history.known_alive.union(node.into());
+            let silent = cx.nodes.stragglers_at(cx.now).difference(alive);
+            // a node that has answered with an error would do so again
+            let refusing = history.refusers(last, |it| last.failed.contains(it.node));
+            let missing = silent.union(refusing).union(plan.blocked_on);
+            if last
+                .group
+                .suffices_with(cx.nodes.eligible.difference(missing))
+            {
+                self.try_again(soon(cx).max(self.earliest_round(cx)));
+            }
+        }
+        Next::Stay
+    }
+
     /// A node reports that the owner has released the lock there. With fair queues, the message names the next waiter.
     pub(crate) fn on_freed(&mut self, cx: &mut Context, node: NodeId, message: &[u8]) -> Next {
         self.forget_holder_on(node.into());
@@ -450,8 +474,8 @@ fn expiry_margin(cx: &mut Context) -> Duration {
     AFTER_EXPIRY + cx.random.jitter(cx.config.timing.retry.first)
 }
 
-/// When a waiter asks again if only some nodes have named it. The others may soon name it as well, may not know it, or may name a
-/// waiter that has not asked yet.
+/// When a waiter asks again if the lock may be free. In a fair queue, only some nodes may have named it. The others may soon name
+/// it as well, may not know it, or may name a waiter that has not asked yet.
 fn soon(cx: &mut Context) -> Instant {
     cx.now
         + cx.random

@@ -100,11 +100,15 @@ impl Locks {
             queue.is_some_and(|queue| queue.subscribed_on.contains(node))
         };
         if let Some(queue) = queue.filter(is_subscribed) {
+            let was_straggler = self.cx.nodes.stragglers.contains(node);
             self.cx.nodes.note_message(node);
             let listeners = self.queues.listeners(queue);
             let are_many = listeners.len() > MOST_LISTENERS;
             for lock in listeners {
                 self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
+                if was_straggler {
+                    self.acquiring(lock, |lock, cx| lock.on_free_straggler(cx, node));
+                }
                 let stop = Acquisition::stop_listening_without_latch;
                 if are_many && self.table.acquiring(lock, stop) == Some(true) {
                     self.queues.unsubscribe(&self.table, &self.cx, lock);

@@ -2236,3 +2236,44 @@ fn a_try_that_needs_only_a_higher_token_does_not_wait_for_a_frozen_node() {
         assert!(waited < SECOND / 10, "{waited:?}");
     });
 }
+
+/// Three clients ask for a lock at the same time, and each holds it once. The first node freezes after this time. Returns the
+/// longest time for which the lock was free.
+fn longest_time_free(world: Hosts, hold: Duration, freeze_after: Duration) -> Duration {
+    let clients = [(); 3].map(|()| world.builder().build().unwrap());
+    world.clone().run(async move {
+        world.sleep(SECOND).await;
+        let mut holds = vec![(Duration::ZERO, world.time())];
+        let tasks = clients.map(|client| {
+            let world = world.clone();
+            world.clone().spawn(async move {
+                let guard = client.lock("a").acquire().await.unwrap();
+                let granted = world.time();
+                world.sleep(hold).await;
+                guard.release().await;
+                (granted, granted + hold)
+            })
+        });
+        world.sleep(freeze_after).await;
+        world.freeze(0, INTERVAL);
+        for task in tasks {
+            holds.push(task.await);
+        }
+        holds.sort();
+        let gaps = holds
+            .windows(2)
+            .map(|it| it[1].0.checked_sub(it[0].1).unwrap());
+        gaps.max().unwrap()
+    })
+}
+
+/// One of three nodes is down, so each client needs the slower of the other two.
+#[test]
+fn a_waiter_asks_again_soon_if_a_straggler_turns_out_to_be_free() {
+    for seed in 0..100 {
+        let world = Hosts::new(3, seed).uneven();
+        world.refuse(0, INTERVAL);
+        let free = longest_time_free(world, SECOND / 1_000, Duration::ZERO);
+        assert!(free < SECOND / 10, "seed {seed}: {free:?}");
+    }
+}
