@@ -73,6 +73,12 @@ impl Acquisition {
             at = cx.now;
         } else if is_next {
             at = at.min(soon(cx));
+        } else if !rival_goes_on
+            && !round.freed.is_empty()
+            && self.could_win_without(cx, blocked_on)
+        {
+            // the other owner has released the lock during the round, so no further message will come
+            at = at.min(soon(cx).max(self.earliest_round(cx)));
         }
         self.state = State::BackingOff(RetryPlan {
             at,

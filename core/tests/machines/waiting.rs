@@ -12,8 +12,8 @@ use crate::support::told::{
     world_of,
 };
 use crate::support::{
-    Said, TTL, VALIDITY, World, acquired, at, both, config, failed, failure, held, millis, node,
-    nodes,
+    Command, Said, TTL, VALIDITY, World, acquired, at, both, config, failed, failure, held, millis,
+    node, nodes,
 };
 
 #[test]
@@ -1153,4 +1153,33 @@ fn a_waiter_whose_turn_comes_after_its_deadline_fails() {
     world.answer_all(&release, &Said::Done);
     world.no_event();
     assert_eq!(world.set.poll_timeout(), None, "nothing is left to do");
+}
+
+/// How many rounds the waiter starts within a second. `answer` handles each acquire.
+fn rounds_in_a_second(mut world: World, mut answer: impl FnMut(&mut World, &Command)) -> u32 {
+    let (end, mut rounds) = (world.now + millis(1_000), 0);
+    while world.now < end {
+        world.now += millis(1);
+        world.set.handle_timeout(world.now);
+        while let Some(command) = world.next_command() {
+            if command.operation() == Operation::Acquire {
+                rounds += 1;
+                answer(&mut world, &command);
+            }
+        }
+    }
+    rounds
+}
+
+/// The last node is frozen. In each round, the first node refuses, and then reports a release.
+#[test]
+fn a_waiter_asks_soon_if_the_lock_was_released_during_its_round() {
+    let mut world = waiting(3);
+    (0..3).for_each(|index| free(&mut world, index));
+    let rounds = rounds_in_a_second(world, |world, acquire| {
+        world.answer(0, acquire, held(TTL / 2));
+        free(world, 0);
+        world.answer(1, acquire, Said::Done);
+    });
+    assert!((90..200).contains(&rounds), "{rounds}");
 }
