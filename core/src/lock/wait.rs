@@ -14,7 +14,7 @@ use core::time::Duration;
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::context::Context;
 use super::round::{Round, Vote};
-use super::split_vote::SAME_TIME;
+use super::split_vote::{MAX_KEPT, SAME_TIME};
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Decision;
@@ -298,8 +298,16 @@ impl Acquisition {
         let will_report = blocked_on.intersection(self.subscribed_on);
         let history = self.history_mut();
         let rivals = history.contention.wake();
+        // The winner needs at most `MAX_KEPT` rounds, each with a pause. After that time, a message means that the winner has
+        // released the lock. The winner's rounds also wait for replicas, which `round_took` may not include.
+        let for_replicas = cx
+            .config
+            .replication
+            .map_or(Duration::ZERO, |it| it.timeout);
+        let lasts = SAME_TIME + (cx.round_took + for_replicas) * MAX_KEPT * 2;
         match history
             .last_round
+            .filter(|round| cx.now < round.started + lasts)
             .and_then(|round| round.first_rival_node())
         {
             Some(first)

@@ -2277,3 +2277,12 @@ fn a_waiter_asks_again_soon_if_a_straggler_turns_out_to_be_free() {
         assert!(free < SECOND / 10, "seed {seed}: {free:?}");
     }
 }
+
+/// The node that has broken the tie freezes while the second client holds the lock, so it never reports the release.
+#[test]
+fn a_waiter_does_not_pause_for_a_split_vote_that_is_long_over() {
+    for seed in 0..100 {
+        let free = longest_time_free(Hosts::new(3, seed), SECOND / 2, SECOND * 4 / 5);
+        assert!(free < SECOND / 10, "seed {seed}: {free:?}");
+    }
+}
