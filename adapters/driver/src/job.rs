@@ -409,7 +409,12 @@ impl Job {
         let runtime = self.runtime();
         let mut is_first = true;
         loop {
-            let status = self.status(InspectFor::Holder).await;
+            let status = self.status(InspectFor::Mark).await;
+            let answers = status
+                .iter()
+                .flat_map(|it| &it.nodes)
+                .flat_map(|(_, it)| it);
+            let unmarked = answers.filter(|it| !it.is_mark()).count();
             let holder = status.map_or(Holder::Unknown, |it| it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
             // a very short mark may be gone before the first answer
@@ -418,7 +423,10 @@ impl Job {
             }
             is_first = false;
             let has_time = elapsed + PAUSE < rest && elapsed + PAUSE + PATIENCE < OUTAGE;
-            if holder != Holder::Unknown || !has_time || self.request.handle.state.lock().ended {
+            // if a quorum lacks the mark, a later look could only find that of a second run
+            let is_known =
+                holder != Holder::Unknown || unmarked >= self.request.client().votes_needed();
+            if is_known || !has_time || self.request.handle.state.lock().ended {
                 return false;
             }
             runtime.timer(runtime.now() + PAUSE).await;

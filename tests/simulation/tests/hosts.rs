@@ -2286,3 +2286,35 @@ fn a_waiter_does_not_pause_for_a_split_vote_that_is_long_over() {
         assert!(free < SECOND / 10, "seed {seed}: {free:?}");
     }
 }
+
+#[test]
+fn a_job_ends_without_the_answer_of_a_frozen_node() {
+    let world = Hosts::new(3, 0);
+    let job = world.builder().build().unwrap().job("a").every(INTERVAL);
+    world.clone().run(async move {
+        world.sleep(SECOND).await;
+        world.freeze(2, INTERVAL);
+        let run = job.run(async { Ok::<_, Infallible>(world.time()) }).await;
+        let is_prompt = |ended| world.time() < ended + SECOND / 20;
+        assert!(
+            matches!(run, Ok(JobRun::Done(ended)) if is_prompt(ended)),
+            "{run:?}"
+        );
+    });
+}
+
+/// One node has another owner, one is free, and one is frozen. So the holder is not known, but the job is certainly not marked.
+#[test]
+fn a_host_stops_looking_for_its_mark_if_a_quorum_lacks_it() {
+    let world = Hosts::new(3, 0);
+    let client = world.builder().build().unwrap();
+    let [other, _] = client_for_each_node(&world);
+    world.clone().run(async move {
+        let release = client.lock("a").acquire().await.unwrap().release().await;
+        let _guard = other.lock("a").acquire().await.unwrap();
+        world.freeze(2, INTERVAL);
+        let job = client.job("a").every(INTERVAL);
+        let is_marked = job.is_marked(&release, world.now(), INTERVAL);
+        assert_eq!(within(&world, SECOND / 20, is_marked).await, Some(false));
+    });
+}
