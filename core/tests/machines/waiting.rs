@@ -1183,3 +1183,18 @@ fn a_waiter_asks_soon_if_the_lock_was_released_during_its_round() {
     });
     assert!((90..200).contains(&rounds), "{rounds}");
 }
+
+/// The first node has an old key, and the second one is full. The last one grants each round, but late.
+#[test]
+fn a_free_straggler_does_not_shorten_the_pause_if_a_full_node_is_needed() {
+    let mut world = waiting(3);
+    (0..3).for_each(|index| free(&mut world, index));
+    let rounds = rounds_in_a_second(world, |world, acquire| {
+        world.answer(0, acquire, held(TTL / 2));
+        world.now += millis(2);
+        world.set.handle_timeout(world.now);
+        world.answer(1, acquire, failed("OOM command not allowed"));
+        world.answer(2, acquire, Said::Done);
+    });
+    assert!((3..20).contains(&rounds), "{rounds}");
+}
