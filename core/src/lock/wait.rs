@@ -167,6 +167,8 @@ impl Acquisition {
         let history = self.history();
         if let (State::BackingOff(plan), Some(last)) = (self.state, &history.last_round)
             && !plan.waits_for_latch()
+            // a rival that goes on needs the free nodes
+            && last.split.rival_nodes.intersection(plan.blocked_on).is_empty()
             && self.request.adopts.is_none()
             && !self.could_win_without(cx, plan.blocked_on.union(node.into()))
         {
@@ -180,6 +182,8 @@ impl Acquisition {
                 .suffices_with(cx.nodes.eligible.difference(missing))
             {
                 self.try_again(soon(cx).max(self.earliest_round(cx)));
+                // the next round must wait for this node, or it would lose in the same way
+                self.history_mut().known_alive = alive;
             }
         }
         Next::Stay

@@ -1159,8 +1159,7 @@ fn a_waiter_whose_turn_comes_after_its_deadline_fails() {
 fn rounds_in_a_second(mut world: World, mut answer: impl FnMut(&mut World, &Command)) -> u32 {
     let (end, mut rounds) = (world.now + millis(1_000), 0);
     while world.now < end {
-        world.now += millis(1);
-        world.set.handle_timeout(world.now);
+        wait(&mut world, 1);
         while let Some(command) = world.next_command() {
             if command.operation() == Operation::Acquire {
                 rounds += 1;
@@ -1191,10 +1190,54 @@ fn a_free_straggler_does_not_shorten_the_pause_if_a_full_node_is_needed() {
     (0..3).for_each(|index| free(&mut world, index));
     let rounds = rounds_in_a_second(world, |world, acquire| {
         world.answer(0, acquire, held(TTL / 2));
-        world.now += millis(2);
-        world.set.handle_timeout(world.now);
+        wait(world, 2);
         world.answer(1, acquire, failed("OOM command not allowed"));
         world.answer(2, acquire, Said::Done);
     });
     assert!((3..20).contains(&rounds), "{rounds}");
+}
+
+/// The first node has another key, with this much of its lease left. The second one grants the round. The last one answers after
+/// the round is lost.
+fn after_late_answer(left: u64, late: Said) -> World {
+    let mut config = config(3);
+    config.timing.retry.longest = millis(2_000);
+    let mut world = waiting_in(world_of(&config));
+    (0..3).for_each(|index| free(&mut world, index));
+    let mut acquire = None;
+    // after these rounds, the ordinary pause is long
+    for _ in 0..8 {
+        let is_acquire = |it: &Command| it.operation() == Operation::Acquire;
+        acquire = (0..3_000).find_map(|_| {
+            wait(&mut world, 1);
+            world.next_command().filter(is_acquire)
+        });
+        world.answer(0, acquire.as_ref().unwrap(), held(left));
+        world.answer(1, acquire.as_ref().unwrap(), Said::Done);
+    }
+    world.command(Operation::Release);
+    world.answer(2, &acquire.unwrap(), late);
+    wait(&mut world, 10);
+    world
+}
+
+fn wait(world: &mut World, span: u64) {
+    world.now += millis(span);
+    world.set.handle_timeout(world.now);
+}
+
+#[test]
+fn the_next_round_waits_for_a_straggler_that_has_refused_only_the_token() {
+    let mut world = after_late_answer(TTL / 2, Said::TokenTooLow(5));
+    let acquire = world.command(Operation::Acquire);
+    world.answer(0, &acquire, held(TTL / 2));
+    world.answer(1, &acquire, Said::Done);
+    wait(&mut world, 50);
+    world.answer(2, &acquire, Said::Done);
+    acquired(world.event());
+}
+
+#[test]
+fn a_free_straggler_does_not_shorten_the_pause_for_a_rival() {
+    after_late_answer(TTL, Said::Done).no_command();
 }
