@@ -754,12 +754,16 @@ impl Acquisition {
             && adoption.is_some_and(|it| it.has_no_chance(cx, self.history(), &round));
         self.release_round(cx, &round, is_adopted_by_other);
         let wait = self.request.wait;
+        // The rivals may have given up already, because they have seen a key on the node that breaks the tie. If this try failed
+        // too, no client would get the lock.
+        let must_go_on =
+            wait == Wait::Try && adoption.is_none() && round.has_lost_tie_break_by_token();
         let history = self.history_mut();
-        if history.prepare_immediate_retry(cx, &round) {
+        if history.prepare_immediate_retry(cx, &round) || must_go_on {
             history.immediate_retries += 1;
             let in_time = round.ends.min(wait.deadline()) > cx.now;
             if in_time && history.immediate_retries <= MOST_IMMEDIATE_RETRIES {
-                // the lock was free, so the new round follows as soon as the nodes have capacity
+                // the lock may be free, so the new round follows as soon as the nodes have capacity
                 history.note_round(cx, round);
                 return self.ask_nodes_until(cx, round.ends);
             }

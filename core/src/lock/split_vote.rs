@@ -95,6 +95,16 @@ impl Round {
         self.split.rival_nodes.iter().next()
     }
 
+    /// Whether this round has met a rival, and would have won the tie-break with a higher token.
+    pub(super) fn has_lost_tie_break_by_token(&self) -> bool {
+        let nodes = self
+            .token_too_low
+            .iter()
+            .next()
+            .zip(self.first_rival_node());
+        nodes.is_some_and(|(free, taken)| free < taken)
+    }
+
     /// Whether a node may have become free since we asked it, and a quorum is free now. The `absent` nodes do not count as free.
     pub(super) fn is_freed(&self, absent: NodeSet) -> bool {
         !self.freed.is_empty() && self.group.suffices_without(self.blocked_on().union(absent))

@@ -1013,3 +1013,23 @@ fn a_repeated_round_keeps_its_lead_and_goes_first_if_it_has_to_wait_for_room() {
     let second = commands[place.unwrap()].token.unwrap().get();
     assert_eq!((second - counter, place), (80_000, Some(1)));
 }
+
+/// One node is down, one refuses only the token, and a rival has the key on the third. The lower of these two breaks the tie.
+#[test]
+fn a_try_asks_again_if_a_higher_token_would_win_the_tie_break() {
+    for (free, taken) in [(1, 2), (2, 1)] {
+        let mut world = World::with(&fenced(3));
+        world.down(0);
+        world.acquire(Wait::Try);
+        let first = world.command(Operation::Acquire);
+        world.answer(taken, &first, held(TTL));
+        world.answer(free, &first, Said::TokenTooLow(5));
+        if free < taken {
+            let second = world.command(Operation::Acquire);
+            world.answer_all(&second, &Said::Done);
+            acquired(world.event());
+        } else {
+            failure(world.event());
+        }
+    }
+}
