@@ -1155,8 +1155,10 @@ fn a_waiter_whose_turn_comes_after_its_deadline_fails() {
     assert_eq!(world.set.poll_timeout(), None, "nothing is left to do");
 }
 
-/// How many rounds the waiter starts within a second. `answer` handles each acquire.
-fn rounds_in_a_second(mut world: World, mut answer: impl FnMut(&mut World, &Command)) -> u32 {
+/// How many rounds a waiter starts in the second after three nodes have woken it. `answer` handles each acquire.
+fn rounds_in_a_second(mut answer: impl FnMut(&mut World, &Command)) -> u32 {
+    let mut world = waiting(3);
+    (0..3).for_each(|index| free(&mut world, index));
     let (end, mut rounds) = (world.now + millis(1_000), 0);
     while world.now < end {
         wait(&mut world, 1);
@@ -1173,9 +1175,7 @@ fn rounds_in_a_second(mut world: World, mut answer: impl FnMut(&mut World, &Comm
 /// The last node is frozen. In each round, the first node refuses, and then reports a release.
 #[test]
 fn a_waiter_asks_soon_if_the_lock_was_released_during_its_round() {
-    let mut world = waiting(3);
-    (0..3).for_each(|index| free(&mut world, index));
-    let rounds = rounds_in_a_second(world, |world, acquire| {
+    let rounds = rounds_in_a_second(|world, acquire| {
         world.answer(0, acquire, held(TTL / 2));
         free(world, 0);
         world.answer(1, acquire, Said::Done);
@@ -1186,9 +1186,7 @@ fn a_waiter_asks_soon_if_the_lock_was_released_during_its_round() {
 /// The first node has an old key, and the second one is full. The last one grants each round, but late.
 #[test]
 fn a_free_straggler_does_not_shorten_the_pause_if_a_full_node_is_needed() {
-    let mut world = waiting(3);
-    (0..3).for_each(|index| free(&mut world, index));
-    let rounds = rounds_in_a_second(world, |world, acquire| {
+    let rounds = rounds_in_a_second(|world, acquire| {
         world.answer(0, acquire, held(TTL / 2));
         wait(world, 2);
         world.answer(1, acquire, failed("OOM command not allowed"));
