@@ -58,6 +58,9 @@ fn scan_in_a_circle(mut stream: &TcpStream) -> io::Result<()> {
     let (mut input, mut chunk, mut cursor) = (BytesMut::new(), [0; 4_096], 1);
     for _ in 0..5_000 {
         let len = stream.read(&mut chunk)?;
+        if len == 0 {
+            break;
+        }
         input.extend(chunk.iter().take(len));
         while let Some(command) = decoder.decode(&mut input).unwrap() {
             if command.arguments().next() == Some(b"SCAN") {
