@@ -36,10 +36,14 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 /// when the node that broke the tie reports a release.
 const DURING_SPLIT_VOTE: u32 = 100;
 
-/// How long waiters expect a message from the node that broke a tie. After that, [`DURING_SPLIT_VOTE`] no longer applies.
+/// With replicas, such a waiter instead pauses for up to this many timeouts of `WAIT`. The winner needs two rounds, and each may
+/// be behind an earlier `WAIT`.
+const WAITS_OF_WINNER: u32 = 4;
+
+/// How long waiters expect a message from the node that broke a tie. After that, their pauses are short again.
 /// Otherwise a node that can't publish would make them pause long after each release, and the last holder would always win.
 ///
-/// This is also the limit for the long pause.
+/// Without replicas, this is also the limit for the long pause.
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// A waiter for several keys may have this many rounds before it must pause after a message.
@@ -253,17 +257,7 @@ impl Acquisition {
             // the next waiter of a fair queue has no rivals
             cx.now
         } else {
-            // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
-            // after its release would always win.
-            let round = if self.request.keys.are_several() && self.has_met_rival() {
-                // A rival with several keys can't keep its grants: it releases them and asks again. That wakes us, but the rival
-                // needs a whole round.
-                cx.round_took
-            } else {
-                cx.round_time()
-            };
-            let longest = (round * self.rounds_to_wait(cx, blocked_on)).min(MUTE_AFTER);
-            cx.now + cx.random.up_to(longest + round).saturating_sub(round)
+            cx.now + self.pause_after_message(cx, blocked_on)
         };
         let at = at.max(self.earliest_round(cx));
         if at == cx.now && blocked_on.is_empty() {
@@ -293,35 +287,47 @@ impl Acquisition {
         }
     }
 
-    /// The longest pause after a message, as a multiple of the time of a round. Other owners still seem to have the key on
-    /// the nodes `blocked_on`.
+    /// The random pause that keeps apart the waiters that a message wakes. Other owners still seem to have the key on the nodes
+    /// `blocked_on`.
     ///
     /// The winner of a tie-break keeps its grants, and needs the nodes that the other rivals release. If many waiters asked for
-    /// these nodes at once, they would split the votes again, and each release would wake them again.
-    fn rounds_to_wait(&mut self, cx: &mut Context, blocked_on: NodeSet) -> u32 {
-        let will_report = blocked_on.intersection(self.subscribed_on);
-        let history = self.history_mut();
-        let rivals = history.contention.wake();
+    /// these nodes at once, they would split the votes again, and each release would wake them again. So they pause longer then.
+    fn pause_after_message(&mut self, cx: &mut Context, blocked_on: NodeSet) -> Duration {
+        let mut rounds = self.history_mut().contention.wake();
+        if self.is_split_vote_open(cx, blocked_on) {
+            if let Some(replication) = cx.config.replication {
+                // Our own rounds are no measure here. Refusals end them at once, but a node that has granted executes our release
+                // only after its `WAIT`.
+                return cx.random.jitter(replication.timeout * WAITS_OF_WINNER);
+            }
+            rounds *= DURING_SPLIT_VOTE;
+        }
+        let round = if self.request.keys.are_several() && self.has_met_rival() {
+            // A rival with several keys can't keep its grants: it releases them and asks again. That wakes us, but the rival
+            // needs a whole round.
+            cx.round_took
+        } else {
+            cx.round_time()
+        };
+        // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
+        // after its release would always win.
+        let longest = (round * rounds).min(MUTE_AFTER);
+        cx.random.up_to(longest + round).saturating_sub(round)
+    }
+
+    /// Whether the winner of a tie-break may still keep its grants, and the node that broke the tie will report their release.
+    fn is_split_vote_open(&self, cx: &mut Context, blocked_on: NodeSet) -> bool {
         // The winner needs at most `MAX_KEPT` rounds, each with a pause. After that time, a message means that the winner has
         // released the lock. The winner's rounds also wait for replicas, which `round_took` may not include.
-        let for_replicas = cx
-            .config
-            .replication
-            .map_or(Duration::ZERO, |it| it.timeout);
+        let replication = cx.config.replication;
+        let for_replicas = replication.map_or(Duration::ZERO, |it| it.timeout);
         let lasts = SAME_TIME + (cx.round_took + for_replicas) * MAX_KEPT * 2;
-        match history
-            .last_round
-            .filter(|round| cx.now < round.started + lasts)
+        let will_report = blocked_on.intersection(self.subscribed_on);
+        let last = self.history().last_round;
+        last.filter(|round| cx.now < round.started + lasts)
             .and_then(|round| round.first_rival_node())
-        {
-            Some(first)
-                if will_report.contains(first)
-                    && cx.nodes.expect_message(cx.now, first) < MUTE_AFTER =>
-            {
-                rivals * DURING_SPLIT_VOTE
-            }
-            Some(_) | None => rivals,
-        }
+            .filter(|node| will_report.contains(*node))
+            .is_some_and(|node| cx.nodes.expect_message(cx.now, node) < MUTE_AFTER)
     }
 
     /// These nodes now report releases. A lock that they refused before may already be free.

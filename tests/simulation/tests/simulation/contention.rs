@@ -1,5 +1,6 @@
 //! Tests progress: clients compete for locks while nodes are paused or slow.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use quorlock_core::{Fairness, Quorum, Replication, RestartCheck, Timing};
@@ -181,8 +182,73 @@ fn i06_a_split_vote_ends_although_replicas_confirm_slowly() {
         assert_eq!(outcome.violation, None);
         outcome.tally.acquired > 0
     };
-    let stuck: Vec<u64> = (0..200).filter(|seed| !is_granted(*seed)).collect();
+    // the last three seeds have failed once
+    let seeds = (0..200).chain([442, 490, 1_228]);
+    let stuck: Vec<u64> = seeds.filter(|seed| !is_granted(*seed)).collect();
     assert_eq!(stuck, [0; 0]);
+}
+
+/// A network in which each way between a client and a node takes its own random number of `micros`.
+fn uneven(
+    random: &mut fastrand::Rng,
+    (clients, nodes): (usize, usize),
+    micros: RangeInclusive<u64>,
+) -> Network {
+    let mut way = || Duration::from_micros(random.u64(micros.clone()));
+    let except = (0..clients * nodes).map(|link| Distance {
+        client: link / nodes,
+        node: link % nodes,
+        to_node: way(),
+        to_client: way(),
+    });
+    Network::Fixed {
+        delay: WAY,
+        except: except.collect(),
+    }
+}
+
+/// The lease in a [`crowd`].
+const LEASE: Duration = Duration::from_secs(10);
+
+/// This many clients start to wait for a lock on five nodes at the same time. Each needs it once. The run lasts for `span`.
+fn crowd(seed: u64, clients: usize, span: Duration) -> Plan {
+    let mut plan = plan(seed, clients, 5);
+    plan.settings.max_ttl = LEASE;
+    plan.ending = Ending::Stop { at: BEGIN + span };
+    let wants = |client| Operation {
+        ttl: LEASE,
+        patience: Some(LEASE),
+        hold: ms(1),
+        ..Operation::new(client, BEGIN)
+    };
+    plan.operations = (0..clients).map(wants).collect();
+    plan.network = uneven(&mut fastrand::Rng::with_seed(seed), (clients, 5), 20..=200);
+    plan
+}
+
+/// A [`crowd`] for 300 ms. Each node has a replica, which confirms a grant after 10 ms on average.
+fn crowd_with_replicas(seed: u64, clients: usize) -> Plan {
+    let mut plan = crowd(seed, clients, ms(300));
+    plan.settings.replication = Some(Replication::new(1));
+    (plan.replicas.each, plan.replicas.lag) = (1, ms(10));
+    plan
+}
+
+/// Checks that the plan of each of five seeds has at least this many grants.
+fn check_grants(least: u64, plan_of: impl Fn(u64) -> Plan) {
+    let granted = [0, 1, 2, 3, 4].map(|seed| {
+        let outcome = run(&plan_of(seed));
+        assert_eq!(outcome.violation, None);
+        outcome.tally.acquired
+    });
+    println!("{granted:?}");
+    assert!(granted.iter().all(|it| *it >= least), "{granted:?}");
+}
+
+/// The losers of a split vote must not keep taking the nodes that the winner needs.
+#[test]
+fn i06_a_crowd_gets_its_lock_although_grants_wait_for_replicas() {
+    check_grants(7, |seed| crowd_with_replicas(seed, 40));
 }
 
 /// Clients at different places try once at about the same time, over links of 1 to 5 ms.
@@ -194,17 +260,7 @@ fn i06_exactly_one_of_several_single_tries_gets_the_lock() {
         let mut random = fastrand::Rng::with_seed(seed);
         let nodes = random.choice([3, 5, 7]).unwrap();
         let mut plan = plan(seed, CLIENTS, nodes);
-        let mut way = || Duration::from_micros(random.u64(1_000..=5_000));
-        let except = (0..CLIENTS * nodes).map(|link| Distance {
-            client: link / nodes,
-            node: link % nodes,
-            to_node: way(),
-            to_client: way(),
-        });
-        plan.network = Network::Fixed {
-            delay: WAY,
-            except: except.collect(),
-        };
+        plan.network = uneven(&mut random, (CLIENTS, nodes), 1_000..=5_000);
         let mut at = || BEGIN + Duration::from_micros(random.u64(0..=5_000));
         let tries = (0..CLIENTS).map(|client| Operation {
             hold: ms(900),
