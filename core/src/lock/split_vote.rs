@@ -195,21 +195,22 @@ pub(super) fn nodes_to_skip(
     // a node that refuses only our token can grant the next round
     let willing = round.granted.union(round.token_too_low);
     let lacks_votes = !round.group.suffices_with(willing);
+    let mut stragglers = cx.nodes.stragglers_at(cx.now);
+    if may_wait_for_replicas(cx, round) {
+        stragglers = stragglers.difference(round.asked);
+    }
     if protects_holder
-        || may_wait_for_replicas(cx, round)
         || lacks_votes && is_alone && has_time && needs_slow_nodes(request, history, round)
     {
         NodeSet::EMPTY
     } else if lacks_votes && may_be_alive && (is_alone || lasts_long || request.adopts.is_some()) {
-        cx.nodes
-            .stragglers_at(cx.now)
-            .difference(history.known_alive)
+        stragglers.difference(history.known_alive)
     } else {
-        cx.nodes.stragglers_at(cx.now)
+        stragglers
     }
 }
 
-/// Whether a silent node may still be waiting for its replicas. A node sends a refusal at once, but a grant counts only after
+/// Whether an asked node may still be waiting for its replicas. A node sends a refusal at once, but a grant counts only after
 /// `WAIT` returns, and an earlier `WAIT` may delay that. The node may also hang, so the client waits for at most twice the
 /// replication timeout, and at most half of the round. That leaves time to ask again.
 fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {

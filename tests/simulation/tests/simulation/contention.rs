@@ -251,6 +251,18 @@ fn i06_a_crowd_gets_its_lock_although_grants_wait_for_replicas() {
     check_grants(7, |seed| crowd_with_replicas(seed, 40));
 }
 
+/// The first node hangs in the handshake. No client has asked it, so it can't be waiting for its replicas.
+#[test]
+fn i06_a_split_vote_with_replicas_does_not_wait_for_a_node_that_is_connecting() {
+    check_grants(5, |seed| {
+        let mut plan = crowd_with_replicas(seed, 10);
+        let (node, span) = (0, LEASE);
+        let kind = FaultKind::NodePause { node, span };
+        plan.faults.push(Fault { at: ms(0), kind });
+        plan
+    });
+}
+
 /// Clients at different places try once at about the same time, over links of 1 to 5 ms.
 #[test]
 fn i06_exactly_one_of_several_single_tries_gets_the_lock() {
