@@ -198,10 +198,10 @@ pub enum RequestError {
     /// A lock of several keys can't use [`Fairness`](crate::Fairness), because each key has a queue of its own.
     #[error("fairness works for locks of one key only: turn it off, or lock one key")]
     SeveralInQueues,
-    /// A lock of several keys can't be taken over from another client: a node can only do that for one key.
+    /// A lock of several keys can't be taken over from another client.
     #[error("a lock of several keys can't be given to another process: lock one key")]
     SeveralDetached,
-    /// Nodes can only mark a job as done under a single key.
+    /// A job can be marked as done only under a single key.
     #[error("a job with several keys can't be marked as done: lock one key")]
     SeveralInJob,
     /// [`Fairness::Queue`] has a `place_ttl` below 10 ms.

@@ -65,7 +65,7 @@ static WORDS: LazyLock<Vec<&[u8]>> = LazyLock::new(|| {
 /// Limits of the node that the fuzzer can reach.
 const LIMITS: ServerLimits = ServerLimits {
     arguments: 18,
-    bulk: 6_000,
+    bulk: 7_000,
     channels: 4,
     connections: 4,
     keys: 8,

@@ -101,7 +101,7 @@ pub enum DetachError {
     /// The lock is not held any more.
     #[error("the lock was lost before it was detached")]
     Lost,
-    /// The lock has several keys. A node can only give a single key to its next owner.
+    /// The lock has several keys. A ticket names only one.
     #[error("a lock of several keys can't be given to another process: lock one key")]
     SeveralKeys,
 }

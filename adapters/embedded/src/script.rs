@@ -318,14 +318,14 @@ struct Survey<'r> {
 }
 
 impl<'r> Survey<'r> {
-    fn of(run: &mut Run<'r, '_>, locks: &'r [Bytes]) -> Result<Self, Failure> {
+    fn of(run: &mut Run<'r, '_>, locks: &'r [Bytes], owner: &Bytes) -> Result<Self, Failure> {
         let mut survey = Self {
             own: Vec::new(),
             longest: None,
         };
         for lock in locks {
             let (holder, left) = (run.get(lock)?, run.pttl(lock)?);
-            match compare(holder.as_ref(), run.text(1)?) {
+            match compare(holder.as_ref(), owner) {
                 0 => {}
                 1 => survey.own.push((lock, left)),
                 _ => {
@@ -346,7 +346,7 @@ fn acquire(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.answer(refusal));
     }
     let locks = run.keys.get(..count).ok_or(Failure::NOT_OURS)?;
-    if let Some(longest) = Survey::of(run, locks)?.longest {
+    if let Some(longest) = Survey::of(run, locks, run.text(1)?)?.longest {
         return Ok(run.answer((0, longest)));
     }
     if let Some(refusal) = run.refuse_token(count)? {
@@ -364,7 +364,7 @@ fn acquire(run: &mut Run<'_, '_>) -> CommandResult {
 }
 
 fn extend(run: &mut Run<'_, '_>) -> CommandResult {
-    let survey = Survey::of(run, run.keys)?;
+    let survey = Survey::of(run, run.keys, run.text(1)?)?;
     if let Some(longest) = survey.longest {
         return Ok(run.answer((-1, longest)));
     }
@@ -378,10 +378,12 @@ fn extend(run: &mut Run<'_, '_>) -> CommandResult {
 }
 
 fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
-    let lock = run.key(1)?;
-    let holder = run.get(lock)?;
-    let released = compare(holder.as_ref(), run.text(8)?);
-    let (adopts, is_mark) = (run.number(9)? == 1, run.number(9)? == 2);
+    let count = (run.arguments.len().saturating_sub(8) / 2).max(1);
+    let locks = run.keys.get(..count).ok_or(Failure::NOT_OURS)?;
+    let (former, kind) = (run.text(7 + count)?, run.number(8 + count)?);
+    let (adopts, is_mark) = (kind == 1, kind == 2);
+    let Survey { own, longest } = Survey::of(run, locks, former)?;
+    let released = longest.map_or(i64::from(own.len() == count), |_| -1);
     let (mut lease, deadline) = (run.number(2)?, run.number(3)?);
     if is_mark && deadline != 0 {
         let left = deadline.saturating_sub(run.us()).saturating_add(999) / 1_000;
@@ -390,27 +392,32 @@ fn hand_over(run: &mut Run<'_, '_>) -> CommandResult {
     let mut refusal = if is_mark {
         None
     } else {
-        run.refuse_command(2)?
+        run.refuse_command(count + 1)?
     };
-    let is_repeated = holder.as_ref() == Some(run.text(1)?) && run.text(5)?.is_empty() && !adopts;
-    if refusal.is_none() && !is_repeated && (released == -1 || adopts && released == 0) {
-        refusal = Some((0, run.pttl(lock)?));
+    let may_be_repeated = count == 1 && run.text(5)?.is_empty() && !adopts;
+    if let Some(left) = longest.filter(|_| refusal.is_none() && may_be_repeated)
+        && run.get(run.key(1)?)?.as_ref() == Some(run.text(1)?)
+    {
+        run.pexpire(run.key(1)?, left.max(lease))?;
+        return Ok(Response::array([1, 0, run.us(), released]));
+    }
+    if refusal.is_none() && (longest.is_some() || adopts && released == 0) {
+        refusal = Some((0, longest.unwrap_or(-2)));
     }
     if refusal.is_none() {
-        refusal = run.refuse_token(1)?;
+        refusal = run.refuse_token(count)?;
     }
-    if refusal.is_none() && is_repeated {
-        let lease = run.pttl(lock)?.max(lease);
-        run.pexpire(lock, lease)?;
-    } else if refusal.is_none() {
-        let is_shorter = run.pttl(lock)? > lease;
-        run.set(lock, run.text(1)?, lease)?;
-        if is_shorter {
-            run.publish(10, 11, b"free");
+    for (channel, lock) in (9 + count..).zip(locks) {
+        if refusal.is_none() {
+            let is_shorter = run.pttl(lock)? > lease;
+            run.set(lock, run.text(1)?, lease)?;
+            if is_shorter {
+                run.publish(channel, 9 + 2 * count, b"free");
+            }
+        } else if !adopts && run.get(lock)?.as_ref() == Some(former) {
+            run.redis(&[b"DEL", lock])?;
+            run.publish(channel, 9 + 2 * count, b"free");
         }
-    } else if released == 1 && !adopts {
-        run.redis(&[b"DEL", lock])?;
-        run.publish(10, 11, b"free");
     }
     let (code, value) = refusal.unwrap_or((1, 0));
     Ok(Response::array([code, value, run.us(), released]))

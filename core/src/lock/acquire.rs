@@ -360,15 +360,14 @@ impl Acquisition {
     /// Sends `handover.lua`, which releases and acquires in one step, to the asked nodes that still need the release. Returns
     /// these nodes; `enter_round` sends an ordinary acquire to the rest.
     ///
-    /// The script handles one key and ignores fair queues. So this sends only the release, and returns no nodes, for a lock of
-    /// several keys or if a fair queue must choose the next waiter. A fair waiter may still use the script to pass the key to its
-    /// own next round.
+    /// The script ignores fair queues. So this sends only the release, and returns no nodes, if a fair queue must choose the next
+    /// waiter. A fair waiter may still use the script to pass the key to its own next round.
     fn hand_over(&self, cx: &mut Context, round: &Round, id: Id) -> NodeSet {
         let Some(release) = cx.releases.get_mut(id) else {
             return NodeSet::EMPTY;
         };
         let is_fair_try = self.places.is_some() && self.request.wait == Wait::Try;
-        if release.keys.are_several() || release.successor.is_some() || is_fair_try {
+        if release.successor.is_some() || is_fair_try {
             cx.send_release(id, round.asked, false);
             return NodeSet::EMPTY;
         }
@@ -824,8 +823,8 @@ impl Acquisition {
         }
     }
 
-    /// Starts a new round. With one key, a handover keeps the nodes that have granted this one. Several keys are released and
-    /// taken again. The token is new, because the counters of the other nodes may have passed the old one.
+    /// Starts a new round. A handover keeps the nodes that have granted this one. The token is new, because the counters of the
+    /// other nodes may have passed the old one.
     fn start_next_round(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let Some(release) = self.release_of(cx, &round) else {
             return Next::Stay;

@@ -302,13 +302,7 @@ impl Acquisition {
             }
             rounds *= DURING_SPLIT_VOTE;
         }
-        let round = if self.request.keys.are_several() && self.has_met_rival() {
-            // A rival with several keys can't keep its grants: it releases them and asks again. That wakes us, but the rival
-            // needs a whole round.
-            cx.round_took
-        } else {
-            cx.round_time()
-        };
+        let round = cx.round_time();
         // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
         // after its release would always win.
         let longest = (round * rounds).min(MUTE_AFTER);

@@ -8,16 +8,7 @@ local refusal = refuse_command(KEYS[locks + 1])
 if refusal then
   return refusal
 end
-local longest
-for i = 1, locks do
-  local holder = redis.call('GET', KEYS[i])
-  if holder and holder ~= ARGV[1] then
-    local left = redis.call('PTTL', KEYS[i])
-    if not longest or left < 0 or (longest >= 0 and left > longest) then
-      longest = left
-    end
-  end
-end
+local longest = survey(locks, ARGV[1])
 if longest then
   return {0, longest, us}
 end

@@ -15,6 +15,24 @@ local function refuse_command(armed_key)
   end
 end
 
+-- Returns the longest lease of the locks that have another owner (nil: there is none; -1: one never expires), and how many locks
+-- this owner has.
+local function survey(locks, owner)
+  local longest, own = nil, 0
+  for i = 1, locks do
+    local holder = redis.call('GET', KEYS[i])
+    if holder == owner then
+      own = own + 1
+    elseif holder then
+      local left = redis.call('PTTL', KEYS[i])
+      if not longest or left < 0 or (longest >= 0 and left > longest) then
+        longest = left
+      end
+    end
+  end
+  return longest, own
+end
+
 -- A cluster has a set for each hash slot, so all sets together could have a billion counters. This removes those that are 10 s old.
 -- The floor is at least as high as each of them, so tokens still rise. The new counter always stays: if the set became empty, a node
 -- whose slot moves would refuse the floor.

@@ -384,7 +384,7 @@ impl Command {
         ];
         let optional_keys = optional_keys.into_iter().filter(|is_there| *is_there);
         let own_arguments = match (&self.instruction, claim.queue) {
-            (Instruction::HandOver { .. }, _) => 3 + usize::from(node.in_cluster),
+            (Instruction::HandOver { .. }, _) => 2 + count + usize::from(node.in_cluster),
             (_, Some(_)) => 2,
             (_, None) => 0,
         };

@@ -39,13 +39,13 @@ impl Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "39f4d18623e01c6291d6021320c6ddcfff6821c3",
+    sha: "ba905b410028e8674a964cdec08c23450e4ad370",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "31933b8f8053729fae3eb36b08894bfe4e3c8c8d",
+    sha: "8206d14d1c3a21b51f7d01388b3539be6db40673",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 
@@ -63,7 +63,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "e16a2b12d0e530b65a5dcb8634e476d262a94990",
+    sha: "eef93d180f06a5d4f4e99cbfb1852fbc8fd9ec93",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 

@@ -119,14 +119,14 @@ fn the_next_token_is_above_the_highest_counter() {
 
 /// Another client has one of the nodes, and one does not answer.
 #[test]
-fn a_split_round_goes_on_with_a_release_and_an_acquire() {
+fn the_winner_of_a_tie_break_keeps_its_keys_by_a_handover() {
     let mut world = World::new(3);
     world.acquire_all(BOTH, Wait::Try);
     let first = world.command(Operation::Acquire);
     world.run_to(1);
     world.answer(0, &first, Said::Done);
     world.answer(1, &first, held(1_000));
-    let release = loop {
+    let next = loop {
         assert!(world.now < at(100), "it waits for a silent node");
         world.run_to(100);
         if let Some(command) = world.next_command() {
@@ -134,10 +134,11 @@ fn a_split_round_goes_on_with_a_release_and_an_acquire() {
         }
     };
     assert_eq!(
-        (release.operation(), release.owner, release.to),
-        (Operation::Release, first.owner, nodes(&[0, 2]))
+        (next.operation(), &next.keys, next.to),
+        (Operation::HandOver, &first.keys, nodes(&[0, 2]))
     );
-    assert_eq!(world.command(Operation::Acquire).to, nodes(&[0, 1, 2]));
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[1]));
+    world.no_command();
 }
 
 #[test]

@@ -9,7 +9,7 @@
 
 use core::time::Duration;
 
-use quorlock_core::server::script::RELEASE;
+use quorlock_core::server::script::{HANDOVER, RELEASE};
 use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Holder, Problem, RestartCheck};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
@@ -21,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
+    a_handover_takes_all_keys_or_releases_ours,
     a_long_value_of_another_program_does_not_end_the_connection,
     a_mark_that_is_refused_does_not_extend_the_lease,
     a_release_deletes_and_reports_only_our_keys,
@@ -102,6 +103,55 @@ fn a_free_lock_is_taken_without_a_script(plain: &Options) {
     }
 }
 
+/// A subscribed connection for each lock. Here each channel has the name of its lock.
+fn waiters(server: &Server, subscribe: &str, locks: &[&str]) -> Vec<Connection> {
+    let waiter = |lock: &&str| {
+        let mut waiter = Connection::to(server);
+        waiter.call(&[subscribe, lock]);
+        waiter
+    };
+    locks.iter().map(waiter).collect()
+}
+
+/// Whether a waiter has got a message. That would arrive before the reply to `PING`.
+fn is_told(waiter: &mut Connection) -> bool {
+    waiter.call(&["PING"]).bytes().ends_with(b"free\r\n")
+}
+
+fn a_handover_takes_all_keys_or_releases_ours(plain: &Options) {
+    const LOCKS: [&str; 2] = ["a", "b"];
+    // the owners before, the new lease, the owners afterwards, and whether the waiters are told
+    let cases = [
+        (["we", "we"], "90000", ["next", "next"], [false, false]),
+        (["", "we"], "30000", ["next", "next"], [false, true]),
+        (["we", "they"], "90000", ["", "they"], [true, false]),
+        (["they", "we"], "90000", ["they", ""], [false, true]),
+        (["", "they"], "90000", ["", "they"], [false, false]),
+    ];
+    let server = Server::start(plain);
+    let mut holder = Connection::to(&server);
+    for (subscribe, sharded) in [("SUBSCRIBE", None), ("SSUBSCRIBE", Some("sharded"))] {
+        for (before, lease, after, are_told) in cases {
+            holder.order(&["FLUSHALL"]);
+            for (lock, owner) in LOCKS.iter().zip(before).filter(|it| !it.1.is_empty()) {
+                holder.order(&["SET", lock, owner, "PX", "60000"]);
+            }
+            let mut waiters = waiters(&server, subscribe, &LOCKS);
+            let call: &[&str] = &["EVAL", HANDOVER.text, "2"];
+            let arguments = ["next", lease, "0", "", "", "0", "c", "d", "we", "0"];
+            holder.call(&[call, &LOCKS, &arguments, &LOCKS, sharded.as_slice()].concat());
+
+            for (lock, owner) in LOCKS.iter().zip(after) {
+                let stored = holder.call(&["GET", lock]);
+                let stored = stored.value().as_bytes().unwrap_or_default();
+                assert_eq!(stored, owner.as_bytes(), "{lock}, {before:?}");
+            }
+            let told: Vec<_> = waiters.iter_mut().map(is_told).collect();
+            assert_eq!(told, are_told, "{subscribe}, {before:?}");
+        }
+    }
+}
+
 /// The script has one way for a single lock, and another way for several locks.
 fn a_release_deletes_and_reports_only_our_keys(plain: &Options) {
     const STORED: [&str; 4] = ["list", "ours-1", "ours-2", "theirs"];
@@ -120,13 +170,7 @@ fn a_release_deletes_and_reports_only_our_keys(plain: &Options) {
     for (subscribe, sharded) in [("SUBSCRIBE", None), ("SSUBSCRIBE", Some("sharded"))] {
         for (locks, expected) in cases {
             holder.order(&["MSET", "ours-1", "we", "ours-2", "we", "theirs", "they"]);
-            // here each channel has the name of its lock
-            let mut waiters = Vec::new();
-            for lock in locks {
-                let mut waiter = Connection::to(&server);
-                waiter.call(&[subscribe, lock]);
-                waiters.push(waiter);
-            }
+            let mut waiters = waiters(&server, subscribe, locks);
             let (count, owners) = (locks.len().to_string(), vec!["we"; locks.len()]);
             let call = ["EVAL", RELEASE.text, &count];
             let reply = holder.call(&[&call, locks, &owners, locks, sharded.as_slice()].concat());
@@ -137,9 +181,11 @@ fn a_release_deletes_and_reports_only_our_keys(plain: &Options) {
             let left: Vec<_> = STORED.into_iter().filter(|it| !is_released(it)).collect();
             assert_eq!(keys(&server), left, "{locks:?}");
             for (lock, waiter) in locks.iter().zip(&mut waiters) {
-                // a message would arrive before the reply
-                let is_told = waiter.call(&["PING"]).bytes().ends_with(b"free\r\n");
-                assert_eq!(is_told, is_released(lock), "{subscribe} {lock}, {locks:?}");
+                assert_eq!(
+                    is_told(waiter),
+                    is_released(lock),
+                    "{subscribe} {lock}, {locks:?}"
+                );
             }
         }
     }

@@ -104,7 +104,12 @@ pub(super) fn check_all(
     }
     let is_own = |look: &Option<KeyValue>| look.as_ref().and_then(owner) == Some(own);
     let right = match (request.ask, code) {
-        (Ask::Acquire { .. } | Ask::Extend, Some(1)) => after.iter().all(is_own),
+        (Ask::Acquire { .. } | Ask::Extend | Ask::HandOver, Some(1)) => after.iter().all(is_own),
+        // a handover that is refused still deletes the keys of the former owner
+        (Ask::HandOver, Some(_)) => before
+            .iter()
+            .zip(after)
+            .all(|(old, new)| new.as_ref() == old.as_ref().filter(|it| owner(it) != request.giver)),
         (Ask::Release, Some(_)) => !after.iter().any(is_own),
         // refused, or not executed
         _ => before == after,
@@ -241,7 +246,7 @@ mod all_step_tests {
 
     const OWNER: OwnerName = OwnerName { life: 1, round: 1 };
 
-    /// Keys as letters: `m` belongs to the client, `a` to another owner, `f` is free.
+    /// Keys as letters: `m` belongs to the client, `g` to the giver of a handover, `a` to another owner, `f` is free.
     fn keys(letters: &str) -> Vec<Option<KeyValue>> {
         let look = |life: usize| KeyValue {
             value: Some(format!("{life:032x}-{:011}", 1).into()),
@@ -250,6 +255,7 @@ mod all_step_tests {
         let key = |letter| match letter {
             'm' => Some(look(1)),
             'a' => Some(look(2)),
+            'g' => Some(look(3)),
             _ => None,
         };
         letters.chars().map(key).collect()
@@ -266,6 +272,13 @@ mod all_step_tests {
             (acquire, Some(-4), "ff", "fm", false),
             (Ask::Extend, Some(1), "mf", "mf", false),
             (Ask::Extend, Some(0), "mf", "mf", true),
+            (Ask::HandOver, Some(1), "gf", "mm", true),
+            (Ask::HandOver, Some(1), "gg", "mg", false),
+            (Ask::HandOver, Some(0), "ga", "fa", true),
+            (Ask::HandOver, Some(0), "ga", "ma", false),
+            (Ask::HandOver, Some(-4), "gg", "fg", false),
+            // the network has repeated the command
+            (Ask::HandOver, Some(0), "mm", "mm", true),
             (Ask::Release, Some(1), "mm", "ff", true),
             (Ask::Release, Some(-1), "ma", "fa", true),
             (Ask::Release, Some(-1), "ma", "ma", false),
@@ -276,7 +289,7 @@ mod all_step_tests {
                 ask,
                 lock: Some((0, OWNER)),
                 with: vec![(1, OWNER)],
-                giver: None,
+                giver: Some(OwnerName { life: 3, ..OWNER }),
                 lease_ms: 100,
                 form: Form::Plain,
                 adopts: false,

@@ -233,7 +233,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
             } else if is(&ACQUIRE_FAIR) {
                 Ask::Acquire { heals: false }
             } else if is(&HANDOVER) {
-                for _ in 0..5 {
+                for _ in 0..5 + asked.with.len() {
                     next();
                 }
                 asked.giver = OwnerName::parse(next());

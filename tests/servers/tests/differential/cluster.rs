@@ -147,7 +147,7 @@ fn embedded_nodes_redirect_like_real_ones() {
 }
 
 /// Calls of the scripts: the number of keys, the keys and the arguments. `@` begins a key, and `-` is an empty argument.
-const CALLS: [(Script, &str); 17] = [
+const CALLS: [(Script, &str); 19] = [
     (ACQUIRE, "1 @lock we 900 0 - - 0 c"),
     (ACQUIRE, "2 @lock @tokens we 900 0 - 2 0 c"),
     (ACQUIRE, "2 @lock @other we 900 0 - - 0 c d"),
@@ -168,6 +168,14 @@ const CALLS: [(Script, &str); 17] = [
     (
         HANDOVER,
         "2 @lock @tokens next 900 0 - 1 0 c we 0 @free sharded",
+    ),
+    (
+        HANDOVER,
+        "2 @lock @other next 900 0 - - 0 c d we 0 @free @free sharded",
+    ),
+    (
+        HANDOVER,
+        "3 @lock @other @tokens next 900 0 - 1 0 c d we 0 @free @free sharded",
     ),
     (INSPECT, "1 @lock"),
     (RELEASE, "1 @lock we @free sharded"),

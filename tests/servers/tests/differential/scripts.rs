@@ -91,14 +91,15 @@ fn claim(rng: &mut Rng, scene: &Scene, locks: &[Vec<u8>]) -> (Vec<Vec<u8>>, Vec<
 
 /// The keys and arguments of a handover: those of an acquisition, and the owner that releases the lock.
 fn hand_over(rng: &mut Rng, scene: &Scene) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let lock = [key(rng)];
-    let (keys, mut arguments) = claim(rng, scene, &lock);
+    let locks = locks(rng);
+    let (keys, mut arguments) = claim(rng, scene, &locks);
     let kind = choose(rng, &["0", "0", "1", "2"]);
     if kind == "2" && rng.bool() {
         // the deadline of a mark, near its shortest length
         arguments[2] = spell(scene.micros() + rng.i64(1_998_000..2_003_000));
     }
-    arguments.extend([owner(rng), kind.into(), b"channel".into()]);
+    arguments.extend([owner(rng), kind.into()]);
+    arguments.extend(locks.iter().map(|_| b"channel".into()));
     if rng.bool() {
         arguments.push(b"sharded".into());
     }

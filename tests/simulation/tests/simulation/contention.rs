@@ -210,11 +210,16 @@ fn uneven(
 /// The lease in a [`crowd`].
 const LEASE: Duration = Duration::from_secs(10);
 
-/// This many clients start to wait for a lock on five nodes at the same time. Each needs it once. The run lasts for `span`.
-fn crowd(seed: u64, clients: usize, span: Duration) -> Plan {
+/// This many clients start to wait for a lock on five nodes at the same time. Each needs it once. Each node has a replica, which
+/// confirms a grant after 10 ms on average. The run lasts for 300 ms.
+fn crowd(seed: u64, clients: usize) -> Plan {
     let mut plan = plan(seed, clients, 5);
+    plan.settings.replication = Some(Replication::new(1));
+    (plan.replicas.each, plan.replicas.lag) = (1, ms(10));
     plan.settings.max_ttl = LEASE;
-    plan.ending = Ending::Stop { at: BEGIN + span };
+    plan.ending = Ending::Stop {
+        at: BEGIN + ms(300),
+    };
     let wants = |client| Operation {
         ttl: LEASE,
         patience: Some(LEASE),
@@ -226,14 +231,6 @@ fn crowd(seed: u64, clients: usize, span: Duration) -> Plan {
     plan
 }
 
-/// A [`crowd`] for 300 ms. Each node has a replica, which confirms a grant after 10 ms on average.
-fn crowd_with_replicas(seed: u64, clients: usize) -> Plan {
-    let mut plan = crowd(seed, clients, ms(300));
-    plan.settings.replication = Some(Replication::new(1));
-    (plan.replicas.each, plan.replicas.lag) = (1, ms(10));
-    plan
-}
-
 /// Checks that the plan of each of five seeds has at least this many grants.
 fn check_grants(least: u64, plan_of: impl Fn(u64) -> Plan) {
     let granted = [0, 1, 2, 3, 4].map(|seed| {
@@ -241,24 +238,36 @@ fn check_grants(least: u64, plan_of: impl Fn(u64) -> Plan) {
         assert_eq!(outcome.violation, None);
         outcome.tally.acquired
     });
-    println!("{granted:?}");
     assert!(granted.iter().all(|it| *it >= least), "{granted:?}");
 }
 
 /// The losers of a split vote must not keep taking the nodes that the winner needs.
 #[test]
 fn i06_a_crowd_gets_its_lock_although_grants_wait_for_replicas() {
-    check_grants(7, |seed| crowd_with_replicas(seed, 40));
+    check_grants(7, |seed| crowd(seed, 40));
 }
 
 /// The first node hangs in the handshake. No client has asked it, so it can't be waiting for its replicas.
 #[test]
 fn i06_a_split_vote_with_replicas_does_not_wait_for_a_node_that_is_connecting() {
     check_grants(5, |seed| {
-        let mut plan = crowd_with_replicas(seed, 10);
+        let mut plan = crowd(seed, 10);
         let (node, span) = (0, LEASE);
         let kind = FaultKind::NodePause { node, span };
         plan.faults.push(Fault { at: ms(0), kind });
+        plan
+    });
+}
+
+/// If the winner of a tie-break released its keys between two rounds, that would wake all losers each time.
+#[test]
+fn i06_a_crowd_gets_a_lock_of_two_keys() {
+    check_grants(8, |seed| {
+        let mut plan = crowd(seed, 40);
+        plan.settings.keys = 2;
+        for operation in &mut plan.operations {
+            operation.with = Some(1);
+        }
         plan
     });
 }
@@ -383,7 +392,6 @@ fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
     assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
 }
 
-/// A client that keeps its grants of several keys releases and takes them in each round. That wakes its rival each time.
 #[test]
 fn distant_clients_get_two_keys_while_a_node_is_down() {
     let grants = |seed| {
