@@ -80,13 +80,18 @@ impl CoreClient {
                 self.fail_command(node, command, error);
                 continue;
             };
+            let (now, config) = (self.locks.cx.now, &self.config);
             if asking {
-                let until = self.locks.cx.now + self.config.max_ttl.as_duration();
-                self.cluster.importing.insert(to, until);
+                // the node may have one of our keys before it has a slot
+                self.cluster.keep(to, now + config.max_ttl.as_duration());
             } else {
+                if self.cluster.primaries.insert(to) {
+                    // The next map may come from a node that has not heard of this primary yet. But the primary may also be
+                    // dead, and then a round waits for it until the client drops it.
+                    self.cluster.keep(to, now + config.timing.stall_after);
+                }
                 self.locks.cx.topology.learn_slot(slot, to);
-                self.cluster.primaries.insert(to);
-                self.want_slots(self.locks.cx.now);
+                self.want_slots(now);
             }
             self.locks
                 .handle_redirect(node, command, RedirectTarget { node: to, asking });
@@ -303,17 +308,18 @@ impl CoreClient {
         }
     }
 
-    /// Drops these nodes, which have no slots. Returns false if one of them still has to answer or imports a slot: it is dropped later.
+    /// Drops these nodes, which have no slots. Returns false if one of them still has to answer, or must stay after a redirect.
+    /// Such a node is dropped later.
     fn retire(&mut self, nodes: NodeSet) -> bool {
         // a command that waits to be sent also needs an answer
         self.flush();
         let mut all = true;
         for node in nodes {
-            let until = self.cluster.importing.get(&node);
-            let imports = until.is_some_and(|until| *until > self.locks.cx.now);
+            let until = self.cluster.kept_until.get(&node);
+            let is_kept = until.is_some_and(|until| *until > self.locks.cx.now);
             let has_to_answer =
                 |link: &Link| link.phase == LinkPhase::Ready && link.session.in_flight() > 0;
-            if imports || self.links.get(node.index()).is_some_and(has_to_answer) {
+            if is_kept || self.links.get(node.index()).is_some_and(has_to_answer) {
                 all = false;
                 continue;
             }

@@ -31,8 +31,8 @@ pub(crate) struct Cluster {
     pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.
     pub(crate) ignored_maps: usize,
-    /// Nodes that `ASK` has named, and until when they may have one of our keys. Such a node may have no slot yet.
-    pub(crate) importing: BTreeMap<NodeId, Instant>,
+    /// Nodes that a redirect has named, and until when the client keeps them even if no map gives them a slot.
+    pub(crate) kept_until: BTreeMap<NodeId, Instant>,
     /// The node that was last asked for the map, and when.
     pub(crate) asked: Option<(NodeId, Instant)>,
     /// When the client asked for the map that it uses.
@@ -56,6 +56,12 @@ impl Cluster {
             due: Instant::NEVER,
             ..Self::default()
         }
+    }
+
+    /// Keeps the connection to a node at least until this time.
+    pub(crate) fn keep(&mut self, node: NodeId, until: Instant) {
+        let kept = self.kept_until.entry(node).or_insert(until);
+        *kept = until.max(*kept);
     }
 
     /// Whether the client may use a map. Its sender may have joined another cluster, or may have got the address of a former

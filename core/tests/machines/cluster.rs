@@ -1697,6 +1697,26 @@ fn an_older_slot_map_drops_no_node_that_a_redirect_has_named() {
     assert!(world.sent("c").contains("foo"));
 }
 
+/// `c` has taken over from `b`, but `a` has not heard of that yet.
+#[test]
+fn a_stale_map_drops_no_node_that_a_redirect_has_named() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &World::moved("c"));
+    tell(&mut world, 1_100, "b");
+    assert_eq!(world.events(), []);
+    world.connect("c");
+    assert!(world.sent("c").contains("foo"));
+    world.receive("c", DONE);
+    assert!(matches!(world.events()[..], [.., Event::Acquired(_)]));
+    // if no map ever names the node, the client drops it after all
+    let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    world.wants();
+    run_during(&mut world, 1_200..3_200, |_| Some(map.clone()));
+    assert_eq!(world.find("c"), None);
+}
+
 #[test]
 fn a_question_for_the_holder_follows_its_slot() {
     let mut world = World::halves();
