@@ -36,7 +36,7 @@ const WITHOUT_NODES: Duration = Duration::from_secs(1);
 /// when the node that broke the tie reports a release.
 const DURING_SPLIT_VOTE: u32 = 100;
 
-/// With replicas, such a waiter instead pauses for up to this many timeouts of `WAIT`. The winner needs two rounds, and each may
+/// With replicas, the loser of a tie-break pauses for up to this many timeouts of `WAIT`. The winner needs two rounds, and each may
 /// be behind an earlier `WAIT`.
 const WAITS_OF_WINNER: u32 = 4;
 
@@ -296,8 +296,8 @@ impl Acquisition {
         let mut rounds = self.history_mut().contention.wake();
         if self.is_split_vote_open(cx, blocked_on) {
             if let Some(replication) = cx.config.replication {
-                // Our own rounds are no measure here. Refusals end them at once, but a node that has granted executes our release
-                // only after its `WAIT`.
+                // A lost round ends with the first refusals, so `round_time` is too short here. Its key stays much longer on a
+                // node that has granted it, because that node executes our release only after the `WAIT`.
                 return cx.random.jitter(replication.timeout * WAITS_OF_WINNER);
             }
             rounds *= DURING_SPLIT_VOTE;
