@@ -29,6 +29,9 @@
 //! round gets no answer in time, `patience` doubles: otherwise two slow parts would never be granted together. The other rounds
 //! can't tell a slow part from a busy one.
 //!
+//! A caller that does not wait ([`Wait::Try`]) has no second round. So it asks for the other parts only after it has got the first
+//! one. Otherwise rivals would each get some of the parts, and all of them would fail.
+//!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
 
@@ -306,9 +309,12 @@ impl AllOrNothing {
         }
         let until = self.due().filter(|_| self.waits_for_others());
         let next = self.after_granted();
+        let needs_first_part = self.wait == Wait::Try && next == 0;
         for part in 0..self.parts.len() {
+            if part > next && (until.is_some() || needs_first_part) {
+                break;
+            }
             let wait = match until {
-                Some(_) if part > next => break,
                 Some(until) if part == next => Wait::Until(until),
                 Some(_) | None => Wait::Try,
             };

@@ -47,7 +47,7 @@ where
 
 /// A request for several locks: all or none.
 ///
-/// All parts are tried at the same time. If one is refused, the others are released before the client waits for it. So two
+/// A request that may wait tries all parts at once. If one is refused, it releases the others before it waits for that one. So two
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
 /// others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
@@ -108,7 +108,8 @@ impl MultiRequest {
         self.each(|part| part.auto_extend(auto_extend))
     }
 
-    /// Asks for each part once.
+    /// Asks for each part at most once: for one part first, and then for all others. That takes two round trips. All clients
+    /// begin with the same part. So if several of them try the same free keys at the same time, one usually gets them all.
     ///
     /// # Errors
     /// The error of the first part that is refused; see [`AcquireError`].

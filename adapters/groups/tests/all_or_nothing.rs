@@ -173,12 +173,13 @@ fn a_refusal_that_no_waiting_helps_is_the_end() {
 #[test]
 fn a_single_try_ends_with_the_first_refusal_and_has_no_timer() {
     for refused in [Refused::ForNow, Refused::Lost] {
-        let mut locks = locks(2, Wait::Try);
-        orders(&mut locks);
+        let mut locks = locks(3, Wait::Try);
+        assert_eq!(orders(&mut locks), [ask(0, Wait::Try)]);
         assert_eq!(locks.poll_timeout(), None);
         locks.handle_granted(at(1), 0);
+        assert_eq!(orders(&mut locks), [ask(1, Wait::Try), ask(2, Wait::Try)]);
         locks.handle_refused(at(5_000), 1, refused);
-        assert_eq!(orders(&mut locks), [give_back(0), failed(1)]);
+        assert_eq!(orders(&mut locks), [give_back(0), give_back(2), failed(1)]);
     }
 }
 

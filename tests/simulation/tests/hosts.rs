@@ -864,6 +864,19 @@ fn the_renewal_of_a_lock_of_parts_names_the_part_that_was_not_renewed() {
     });
 }
 
+/// Each host may be the first on another node.
+#[test]
+fn one_of_several_single_tries_gets_a_lock_of_parts() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed).uneven();
+        let tries = [(); 4].map(|()| {
+            let [east, west] = client_for_each_node(&world);
+            world.spawn(MultiRequest::new([east.lock("a"), west.lock("b")]).try_acquire())
+        });
+        tries.map(|it| world.run(it)).iter().flatten().count() == 1
+    }));
+}
+
 #[test]
 fn shards_need_names_of_their_own() {
     let clients = client_for_each_node(&Hosts::new(2, 0));
@@ -878,14 +891,14 @@ fn shards_need_names_of_their_own() {
     );
 }
 
-/// The lease of the first part ends while a frozen node delays the second part.
+/// The lease of the first part ends while a frozen node delays the second part. `b` is first because of its hash slot.
 #[test]
 fn a_lock_of_parts_is_not_granted_with_a_part_that_has_expired() {
     for patience in [Duration::ZERO, INTERVAL] {
         let world = Hosts::new(2, 0);
         let [quick, slow] = client_for_each_node(&world);
         world.freeze(1, SECOND / 2);
-        let parts = MultiRequest::new([quick.lock("a").ttl(SECOND / 4), slow.lock("b")]);
+        let parts = MultiRequest::new([quick.lock("b").ttl(SECOND / 4), slow.lock("c")]);
         match world.run(parts.auto_extend(false).acquire_within(patience)) {
             Ok(guard) => assert!(guard.is_held() && !patience.is_zero()),
             Err(error) => {
@@ -902,7 +915,7 @@ fn a_lock_of_parts_says_that_the_client_of_a_granted_part_was_closed() {
     let world = Hosts::new(2, 0);
     let [closing, slow] = client_for_each_node(&world);
     world.freeze(1, SECOND / 2);
-    let tried = world.spawn(MultiRequest::new([closing.lock("a"), slow.lock("b")]).try_acquire());
+    let tried = world.spawn(MultiRequest::new([closing.lock("b"), slow.lock("c")]).try_acquire());
     pass(&world, SECOND / 4);
     world.freeze(0, INTERVAL);
     let _closed = world.spawn(async move { closing.close(INTERVAL).await });
