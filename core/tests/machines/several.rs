@@ -137,6 +137,7 @@ fn the_winner_of_a_tie_break_keeps_its_keys_by_a_handover() {
         (next.operation(), &next.keys, next.to),
         (Operation::HandOver, &first.keys, nodes(&[0, 2]))
     );
+    assert_eq!(next.from, Some(first.owner));
     assert_eq!(world.command(Operation::Acquire).to, nodes(&[1]));
     world.no_command();
 }
