@@ -43,6 +43,12 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
+/// The node freezes at `at`, for this `span`.
+fn pause(node: usize, at: Duration, span: Duration) -> Fault {
+    let kind = FaultKind::NodePause { node, span };
+    Fault { at, kind }
+}
+
 fn plan(seed: u64, clients: usize, nodes: usize) -> Plan {
     Plan {
         seed,
@@ -86,15 +92,12 @@ fn grants(
     };
     let mut distances: Vec<_> = (0..clients * nodes).map(&mut link).collect();
     for (node, trouble) in troubled.iter().copied() {
-        let pause = |at, span| Fault {
-            at,
-            kind: FaultKind::NodePause { node, span },
-        };
         match trouble {
-            Trouble::Frozen => plan.faults.push(pause(BEGIN, SPAN)),
+            Trouble::Frozen => plan.faults.push(pause(node, BEGIN, SPAN)),
             Trouble::Flapping => {
                 let starts = (0..4).map(|count| BEGIN + ms(320) * count);
-                plan.faults.extend(starts.map(|at| pause(at, ms(300))));
+                plan.faults
+                    .extend(starts.map(|at| pause(node, at, ms(300))));
             }
             Trouble::Slow(answers) => {
                 for link in distances.iter_mut().filter(|link| link.node == node) {
@@ -252,9 +255,7 @@ fn i06_a_crowd_gets_its_lock_although_grants_wait_for_replicas() {
 fn i06_a_split_vote_with_replicas_does_not_wait_for_a_node_that_is_connecting() {
     check_grants(5, |seed| {
         let mut plan = crowd(seed, 10);
-        let (node, span) = (0, LEASE);
-        let kind = FaultKind::NodePause { node, span };
-        plan.faults.push(Fault { at: ms(0), kind });
+        plan.faults.push(pause(0, ms(0), LEASE));
         plan
     });
 }
@@ -289,11 +290,8 @@ fn i06_exactly_one_of_several_single_tries_gets_the_lock() {
         });
         plan.operations = tries.collect();
         if seed % 2 == 1 {
-            let (node, span) = (random.usize(0..nodes), SPAN);
-            plan.faults.push(Fault {
-                at: BEGIN.saturating_sub(ms(1)),
-                kind: FaultKind::NodePause { node, span },
-            });
+            let (node, at) = (random.usize(0..nodes), BEGIN.saturating_sub(ms(1)));
+            plan.faults.push(pause(node, at, SPAN));
         }
         let outcome = run(&plan);
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -440,11 +438,7 @@ fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
         let mut plan = regions(seed, &[[80, 1, 1], [1, 40, 80], [1, 1, 1]], ms(1_300));
         // the third client has the lock first, so that the others subscribe
         (plan.operations[2].at, plan.operations[2].hold) = (ms(100), ms(800));
-        let (node, span) = (2, ms(60_000));
-        plan.faults.push(Fault {
-            at: ms(1_150),
-            kind: FaultKind::NodePause { node, span },
-        });
+        plan.faults.push(pause(2, ms(1_150), ms(60_000)));
         run(&plan).tally.acquired
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [3; 5]);
