@@ -178,6 +178,7 @@ pub(super) fn nodes_to_skip(
     history: &History,
     round: &Round,
 ) -> NodeSet {
+    let mut stragglers = cx.nodes.stragglers_at(cx.now);
     let is_early = cx.now < round.started + SLOW_NODE;
     // Without rivals, we may need the vote of a straggler to win. So wait for stragglers that are `known_alive`, until the round
     // is so old that they have probably frozen.
@@ -188,14 +189,13 @@ pub(super) fn nodes_to_skip(
     let protects_holder = is_early && history.former_holder.is_unaware(cx.now);
     // Two distant rivals may each ignore the straggler where the other has its key. Then both think that they have won the
     // tie-break, and both keep their grants. So a split vote that lasts long also waits for those nodes.
-    let lasts_long = round.split.lasts_long(cx.now)
-        && !round.is_freed(cx.nodes.stragglers_at(cx.now).union(round.failed));
+    let lasts_long =
+        round.split.lasts_long(cx.now) && !round.is_freed(stragglers.union(round.failed));
     // an adoption may wait for the whole round, because a second adoption would need the slow node too
     let has_time = is_early || request.adopts.is_some() && request.wait != Wait::Try;
     // a node that refuses only our token can grant the next round
     let willing = round.granted.union(round.token_too_low);
     let lacks_votes = !round.group.suffices_with(willing);
-    let mut stragglers = cx.nodes.stragglers_at(cx.now);
     if may_wait_for_replicas(cx, round) {
         stragglers = stragglers.difference(round.asked);
     }
