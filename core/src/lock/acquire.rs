@@ -301,6 +301,7 @@ impl Acquisition {
         mut release: PendingRelease,
     ) -> Next {
         if self.request.keys.are_several() {
+            // this lock must take the latches of its keys first
             cx.start_release(release);
             return self.start_round(cx);
         }
