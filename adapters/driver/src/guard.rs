@@ -176,8 +176,7 @@ impl Guard {
     /// validity.
     ///
     /// This never shortens a lease. To end the lock earlier, release it. If several calls overlap, only the `ttl` of the last
-    /// one counts, so an earlier call may return an earlier end than it has asked for. Do not keep more than about 1,000 calls
-    /// pending in one client: automatic renewals wait meanwhile, and their locks may expire.
+    /// one counts, so an earlier call may return an earlier end than it has asked for.
     ///
     /// # Errors
     /// If too few nodes have renewed the lease, the lock is held until [`valid_until`](Self::valid_until), as before. Other

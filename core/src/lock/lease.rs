@@ -478,13 +478,22 @@ impl Lease {
     /// Renews the lease if the nodes have capacity for another renewal. Otherwise the lease waits, and each answer lets the most
     /// urgent lease go on. `locks` is the number of locks in the client.
     pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) {
+        let group = cx.group(&self.keys, cx.nodes.connected);
+        if cx.renewals.have_capacity(group, locks) {
+            self.renew_or_retry(cx);
+        } else {
+            self.renew_at = Instant::NEVER;
+            let waiting = &mut cx.renewals.waiting;
+            waiting.wait(self.id.index(), group, self.validity.lost_at);
+        }
+    }
+
+    /// Sends an automatic renewal, whatever the capacity of the nodes is.
+    pub(crate) fn renew_or_retry(&mut self, cx: &mut Context) {
         let (ttl, connected, renewing) = (self.wanted, cx.nodes.connected, self.upkeep.renewing);
         let group = cx.group(&self.keys, connected);
         self.renew_at = Instant::NEVER;
-        if !cx.renewals.have_capacity(group, locks) {
-            let waiting = &mut cx.renewals.waiting;
-            waiting.wait(self.id.index(), group, self.validity.lost_at);
-        } else if let Some(renewal) = &mut self.upkeep.renewal
+        if let Some(renewal) = &mut self.upkeep.renewal
             && renewal.outcome != Decision::Won
             && (renewal.ttl, renewal.group) == (ttl, group)
             && (renewal.outcome == Decision::Pending

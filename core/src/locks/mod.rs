@@ -179,8 +179,7 @@ impl Locks {
     /// ends first. Automatic renewals use the new length from now on. A lease is never shortened.
     ///
     /// If a renewal is already pending, the next one waits until it ends; only the last requested length counts. But if you keep
-    /// calling this faster than the nodes answer, the slowest node gets no repair, and a shorter `ttl` does not take effect. And if
-    /// such calls keep more than about 1,000 renewals pending, automatic renewals wait, and their locks may expire.
+    /// calling this faster than the nodes answer, the slowest node gets no repair, and a shorter `ttl` does not take effect.
     ///
     /// Returns the number of `Extended` and `ExtendFailed` events of this lock that come before the result of this call.
     ///
@@ -195,8 +194,10 @@ impl Locks {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         check_ttl(&self.cx.config, ttl)?;
-        let is_pending = self.holding(lock.0, |lease, _| lease.extend(ttl));
-        let is_pending = is_pending.ok_or(UnknownLock)?;
+        let asked = self.holding(lock.0, |lease, cx| {
+            (lease.extend(ttl), cx.group(&lease.keys, cx.nodes.connected))
+        });
+        let (is_pending, group) = asked.ok_or(UnknownLock)?;
         let is_result = |event: &&Event| {
             matches!(event, Event::Extended(Extended { lock: of, .. })
                 | Event::ExtendFailed(ExtendFailed { lock: of, .. }) if *of == lock)
@@ -204,6 +205,12 @@ impl Locks {
         let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_pending);
         if !is_pending {
             self.holding(lock.0, Lease::renew);
+        }
+        // This renewal has not waited for capacity, so the most urgent automatic one goes with it. Otherwise a stream of such
+        // calls could keep the nodes full, and other locks would expire.
+        let waiting = self.cx.renewals.waiting.next(|it| it == group);
+        if let Some(id) = waiting.and_then(|index| self.table.entries.id_at(index)) {
+            self.holding(id, Lease::renew_or_retry);
         }
         Ok(earlier)
     }

@@ -921,6 +921,43 @@ fn nodes_that_answer_late_get_the_renewals_in_portions() {
     }
 }
 
+/// The application keeps 1,500 calls of `extend` pending, so the nodes never have capacity for another renewal.
+#[test]
+fn calls_of_extend_do_not_starve_an_automatic_renewal() {
+    let mut world = World::new(3);
+    let lease = Ttl::from_millis(1_000);
+    let mut hold = |key: String, auto_extend| {
+        let request = AcquireRequest {
+            auto_extend,
+            ..AcquireRequest::new(key, lease)
+        };
+        let lock = world.set.acquire(world.now, request).unwrap();
+        let command = world.command(Operation::Acquire);
+        world.answer_all(&command, &Said::Done);
+        assert!(matches!(world.event(), Event::Acquired(_)));
+        lock
+    };
+    let automatic = hold("automatic".to_owned(), true);
+    let others: Vec<_> = (0..1_500).map(|it| hold(it.to_string(), false)).collect();
+    for lock in others {
+        world.set.extend(world.now, lock, lease).unwrap();
+    }
+    let (mut open, mut renewed) = (commands(&mut world), 0);
+    for time in (100..=2_000).step_by(100) {
+        run_to(&mut world, time);
+        for command in mem::take(&mut open) {
+            world.answer_all(&command, &Said::Done);
+            match world.event() {
+                Event::Extended(it) if it.lock == automatic => renewed += 1,
+                Event::Extended(it) => _ = world.set.extend(world.now, it.lock, lease).unwrap(),
+                event => panic!("{event:?} after {time} ms"),
+            }
+            open.extend(commands(&mut world));
+        }
+    }
+    assert!(renewed >= 4, "{renewed} renewals");
+}
+
 /// A node in the test below. It answers its open commands in order.
 #[derive(Default)]
 struct Server {
