@@ -347,8 +347,9 @@ fn problem_of(error: SessionError) -> Problem {
     match error {
         SessionError::Evicts(policy) => Problem::Evicts(policy),
         SessionError::Refused(error) => Problem::Server(error),
-        SessionError::Decode(_) | SessionError::OtherServer(_) | SessionError::Unasked => {
-            Problem::Disconnected(alloc::format!("{error}").into())
-        }
+        SessionError::Decode(_)
+        | SessionError::MayEvict(_)
+        | SessionError::OtherServer(_)
+        | SessionError::Unasked => Problem::Disconnected(alloc::format!("{error}").into()),
     }
 }

@@ -64,6 +64,11 @@ pub enum SessionError {
         "the server evicts keys (maxmemory-policy {0}): set the policy noeviction, or accept eviction for this node"
     )]
     Evicts(Box<str>),
+    /// The server has answered `INFO memory` with an error that may pass, so its eviction policy is not known.
+    #[error(
+        "INFO memory has failed ({0}), so the server may evict keys: if that goes on, check its policy, and accept eviction for this node"
+    )]
+    MayEvict(ServerError),
     /// The server has refused the handshake.
     #[error("the server refuses the connection: {0}")]
     Refused(ServerError),
@@ -182,6 +187,14 @@ impl Handshake {
                 if let Some(policy) = eviction(info) {
                     return Err(SessionError::Evicts(printable(policy)));
                 }
+            }
+            // the server has just answered `INFO server`, so it may answer this too on the next connection
+            (HandshakeStep::InfoMemory, Some(error))
+                if !config.accept_eviction
+                    && error.kind() == ErrorKind::Transient
+                    && self.info.cannot_read_info.is_none() =>
+            {
+                return Err(SessionError::MayEvict(error));
             }
             (HandshakeStep::InfoServer, None) => {
                 self.info.read(info, sent, now);

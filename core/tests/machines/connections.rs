@@ -68,6 +68,35 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
     }
 }
 
+/// A proxy may fail a single command. The server behind it may evict keys.
+#[test]
+fn a_passing_error_does_not_skip_the_check_for_eviction() {
+    const FAILURE: &str = "-upstream failure\r\n";
+    let answers = info(RUN);
+    let (memory, rest) = (
+        answers.rfind('=').unwrap(),
+        answers.find(":0\r\n+").unwrap(),
+    );
+    for (to_memory, accept, is_used) in [
+        (FAILURE, false, false),
+        (FAILURE, true, true),
+        ("-NOPERM not allowed\r\n", false, true),
+    ] {
+        let mut config = config(1);
+        config.nodes[0].accept_eviction = accept;
+        let mut wire = greeting(config);
+        wire.receive(HELLO);
+        wire.receive(&[&answers[..memory], to_memory, &answers[rest..]].concat());
+        let problem = wire.client.problem(wire.now, node(0));
+        assert_eq!(problem.is_none(), is_used, "{to_memory} {accept}");
+        if let Some(problem) = problem {
+            assert!(!problem.is_permanent());
+            assert!(problem.to_string().contains("INFO memory"), "{problem}");
+            assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        }
+    }
+}
+
 /// A proxy may answer `HELLO` itself, and all other commands with an error of its own while its server is down.
 #[test]
 fn an_outage_behind_a_proxy_is_no_missing_permission_for_info() {
