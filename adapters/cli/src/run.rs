@@ -2,6 +2,7 @@
 
 use core::convert::Infallible;
 use core::future::{pending, poll_fn};
+use core::pin::pin;
 use core::time::Duration;
 use std::env;
 use std::ffi::OsString;
@@ -19,7 +20,7 @@ use crate::exit::{Exit, Failed};
 use crate::nodes::{self, NodeGroup, Secrets};
 use crate::report::{self, Report, start_log, unix_millis};
 use crate::seeds;
-use crate::signals::Signals;
+use crate::signals::{Signals, keep_from_new_threads};
 use crate::supervise::{Ended, Supervisor};
 
 /// How long `quorlock` waits for all nodes to confirm a release, or twice `--replica-timeout` if that is longer.
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     let secrets = Secrets::read(&args.nodes);
     let signals =
         Signals::start().map_err(|error| Failed::system("signals can't be caught", error))?;
-    let report = Report::start(std::io::stderr(), args.json, args.quiet)
+    let report = keep_from_new_threads(|| Report::start(std::io::stderr(), args.json, args.quiet))
         .map_err(|error| Failed::system("a thread can't be started", error))?;
     let ran = secrets.and_then(|secrets| start(args, &secrets, signals, &report));
     let exit = ran.unwrap_or_else(|failed| {
@@ -105,8 +106,8 @@ fn start(
     // dropping the embedded servers would stop them
     let (groups, _servers) = match args.embedded {
         Some(count) => {
-            let (group, servers) =
-                nodes::embedded(count, args.votes.replicas.replicas.unwrap_or(0))?;
+            let replicas = args.votes.replicas.replicas.unwrap_or(0);
+            let (group, servers) = keep_from_new_threads(|| nodes::embedded(count, replicas))?;
             let keys = locked.iter().cloned().collect();
             (vec![NodeGroup { keys, ..group }], servers)
         }
@@ -135,7 +136,7 @@ async fn session(
         checked = check_seeds(args, secrets, &groups) => checked?,
     }
     // this comes after the check, because a server may have room for only one more connection
-    let clients = Clients::start(args, secrets, groups, report)?;
+    let clients = keep_from_new_threads(|| Clients::start(args, secrets, groups, report))?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
@@ -234,8 +235,16 @@ async fn check_seeds(
         .flatten()
         .fold(limit, |limit, span| limit.min(span / 16));
     for group in groups {
+        // each lookup of a name starts a thread, which may outlast the check
+        let mut check = pin!(seeds::check(
+            &args.nodes,
+            secrets,
+            group,
+            limit,
+            SILENT_SEED
+        ));
         // drops the warnings, because the client reports the nodes that it needs and can't use
-        seeds::check(&args.nodes, secrets, group, limit, SILENT_SEED).await?;
+        poll_fn(|cx| keep_from_new_threads(|| check.as_mut().poll(cx))).await?;
     }
     Ok(())
 }

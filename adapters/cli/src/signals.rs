@@ -42,7 +42,8 @@ impl Signals {
     /// `nohup quorlock run ..`, the command survives a hangup too. A blocked signal stays blocked. There are two exceptions. This
     /// process always catches `SIGCHLD`, to learn that a child has ended. And a child does not inherit an ignored `SIGPIPE`.
     ///
-    /// Call this before the process starts a thread. Otherwise that thread may lose a signal.
+    /// Call this before the process starts a thread. Otherwise that thread may lose a signal. Start later threads within
+    /// [`keep_from_new_threads`].
     ///
     /// # Errors
     /// The process has no file descriptor left.
@@ -107,14 +108,30 @@ pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Res
     result
 }
 
+/// Runs `work`, which may start threads. These threads inherit a mask that blocks the signals of [`Signals`].
+///
+/// So only the main thread takes a signal, and the handler has run before that thread goes on. Another thread could take a signal
+/// and then have to wait for a processor, while the main thread finds no signal and starts the command.
+pub(crate) fn keep_from_new_threads<T>(work: impl FnOnce() -> T) -> T {
+    // setting a mask fails only if the arguments are not valid
+    let before = caught()
+        .collect::<SigSet>()
+        .thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let result = work();
+    let _ = before.and_then(|it| it.thread_set_mask());
+    result
+}
+
+/// The signals that [`Signals`] catches, unless they are ignored.
+fn caught() -> impl Iterator<Item = Named> {
+    Named::iterator().filter(|it| !LEFT_ALONE.map(Signal::as_raw).contains(&(*it as i32)))
+}
+
 /// Blocks the real-time signals and the others that [`Signals`] leaves alone, so that they can't end or stop this process. A
 /// real fault still ends it.
 pub(crate) fn block_uncaught() -> io::Result<()> {
     let mut uncaught = SigSet::all();
-    let is_left_alone = |it: &Named| LEFT_ALONE.map(Signal::as_raw).contains(&(*it as i32));
-    for caught in Named::iterator().filter(|it| !is_left_alone(it)) {
-        uncaught.remove(caught);
-    }
+    caught().for_each(|signal| uncaught.remove(signal));
     Ok(uncaught.thread_block()?)
 }
 

@@ -3,6 +3,7 @@
 use core::mem::MaybeUninit;
 use core::time::Duration;
 use std::ffi::OsString;
+use std::fs::{self, DirEntry};
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -199,6 +200,51 @@ fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
         assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
         assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
         assert_empty(&fleet);
+    }
+}
+
+/// A library in which the lookup of a name never ends.
+const ENDLESS_LOOKUP: &str = r"
+    #include <unistd.h>
+
+    int getaddrinfo(void) {
+        for (;;) pause();
+    }
+";
+
+/// Another thread could take a signal and run its handler only after the main thread has started the command.
+#[test]
+fn only_the_main_thread_takes_signals() {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    let library = preload(&marks, ENDLESS_LOOKUP);
+    let seeds = ["redis://one.test", "redis://other.test"].map(str::to_owned);
+    for (urls, options) in [
+        (&[][..], &["--embedded", "1"][..]),
+        (&seeds[..], &["--cluster"][..]),
+    ] {
+        let mut command = run_on(urls, &[options, &["key", "sleep", "20"]].concat());
+        command.env("LD_PRELOAD", &library);
+        let running = Running::start(command);
+        let pid = running.pid().to_string();
+        let threads = wait_until("the thread of the client", || {
+            let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+            let others = tasks.filter(|it| it.file_name() != *pid);
+            let status = |it: DirEntry| fs::read_to_string(it.path().join("status")).ok();
+            let threads: Vec<_> = others.filter_map(status).collect();
+            // other threads have this name only while they start
+            let is_client =
+                |it: &String| it.starts_with("Name:\tquorlock\n") && it.contains("(sleeping)");
+            threads.iter().any(is_client).then_some(threads)
+        });
+        for status in threads {
+            let mask = status.lines().find_map(|it| it.strip_prefix("SigBlk:\t"));
+            let mask = u64::from_str_radix(mask.unwrap(), 16).unwrap();
+            let blocks = |signal: Signal| mask >> (signal.as_raw() - 1) & 1 == 1;
+            assert!(blocks(Signal::INT) && blocks(Signal::TERM), "{status}");
+        }
+        running.signal(Signal::TERM);
+        assert_eq!(running.finish().code(), 143);
     }
 }
 
