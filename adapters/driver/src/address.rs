@@ -96,9 +96,9 @@ pub(crate) async fn connect(
     let stream = race(&**runtime, addresses).await?;
     let failure = PendingFailure(lookups.counter(address).cloned());
     let stream = match tls {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "tls-no-provider"))]
         Some(tls) => match *tls {},
         None => stream,
     };

@@ -367,7 +367,7 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[test]
     fn two_databases_of_one_server_are_refused_with_tls_as_well() {
         let error = build(&["rediss://h", "rediss://h/1"], Quorum::Majority);
@@ -377,7 +377,7 @@ mod tests {
         );
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[test]
     fn a_host_without_a_scheme_is_refused_beside_one_with_tls() {
         let nodes = |urls| Builder::new(|| Err(io::Error::other("none here"))).nodes(urls);

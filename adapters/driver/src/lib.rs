@@ -41,11 +41,11 @@ mod shared;
 mod target;
 mod task;
 mod ticket;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod tls;
 mod watched;
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 mod tls {
     /// The settings for TLS. This type has no values, because the feature `tls` is off.
     #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -75,5 +75,5 @@ pub use crate::runtime::{Runtime, Stream, Task, Timer};
 pub use crate::target::{Sentinels, Target};
 pub use crate::ticket::{DetachError, Ticket, TicketError};
 pub use crate::tls::Tls;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub use crate::tls::TlsError;

@@ -134,9 +134,9 @@ impl FromStr for NodeUrl {
 fn parse(text: &str) -> Result<NodeUrl, UrlFault> {
     let (scheme, rest) = split_scheme(text);
     let url = UrlParts::split(rest);
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     let tls = Ok(Tls::new());
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     let tls = Err(UrlFault::Tls);
     match &*scheme.to_ascii_lowercase() {
         _ if is_list(text) => Err(UrlFault::List),
@@ -841,7 +841,7 @@ mod tests {
     }
 
     /// Each text that differs from `url` by one typo: a character is missing, or a punctuation mark is added or replaces one.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn typos(url: &str) -> impl Iterator<Item = String> {
         url.char_indices().flat_map(|(at, _)| {
             let (before, rest) = url.split_at(at);
@@ -854,7 +854,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn no_typo_shows_the_password_or_sends_it_without_tls() {
         let is_harmful = |text: &String| match text.parse::<NodeUrl>() {
             Ok(NodeUrl { config, .. }) => {

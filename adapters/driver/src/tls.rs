@@ -39,9 +39,10 @@ const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be
 /// The TLS settings for nodes and sentinels with `rediss://` URLs. They need the feature `tls`. By default, the client trusts the
 /// same certificates as the operating system.
 ///
-/// That feature turns on the feature `ring` of rustls. If your program also has `aws-lc-rs`, the default of rustls, call
-/// `rustls::crypto::aws_lc_rs::default_provider().install_default()` at its start. Otherwise rustls can't choose between the two,
-/// and your own TLS code may panic. quorlock uses the provider that you install.
+/// That feature turns on the feature `ring` of rustls. If your program also has `aws-lc-rs`, the default of rustls, then rustls
+/// can't choose between the two, and your own TLS code may panic. In that case, use the feature `tls-no-provider` instead, and call
+/// `rustls::crypto::aws_lc_rs::default_provider().install_default()` at the start of your program. With both features, quorlock
+/// uses the provider that you install.
 ///
 /// ```
 /// use quorlock_driver::Tls;
@@ -85,6 +86,11 @@ pub enum TlsError {
         "the BEGIN or END line of a PEM text is broken: does the text still have its line breaks?"
     )]
     Lines,
+    /// With the feature `tls-no-provider`, the program has not installed a provider of cryptography.
+    #[error(
+        "rustls has no provider of cryptography: call `CryptoProvider::install_default` first, or turn on the feature `tls` of quorlock"
+    )]
+    NoProvider,
     /// The name is neither a DNS name nor an IP address.
     #[error("`{0}` is neither a DNS name nor an IP address")]
     ServerName(String, InvalidDnsNameError),
@@ -111,7 +117,7 @@ impl Tls {
         (self.roots, self.ca_file) = (Some(Arc::new(roots(pem)?)), None);
         // builds the configuration again, so that errors show up early
         self.config = Arc::default();
-        self.config().map_err(TlsError::Unusable)?;
+        self.config(provider()?).map_err(TlsError::Unusable)?;
         Ok(self)
     }
 
@@ -168,11 +174,11 @@ impl Tls {
         Ok(self)
     }
 
-    fn config(&self) -> Result<Arc<ClientConfig>, Error> {
+    fn config(&self, provider: Arc<CryptoProvider>) -> Result<Arc<ClientConfig>, Error> {
         if let Some(config) = self.config.get() {
             return Ok(Arc::clone(config));
         }
-        let builder = ClientConfig::builder_with_provider(provider());
+        let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions()?;
         let from_file = self.ca_file.as_ref().map(|file| file.current());
         let builder = match from_file.or_else(|| self.roots.clone()) {
@@ -209,7 +215,8 @@ impl Tls {
             Some(name) => name.clone(),
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
-        let connector = TlsConnector::from(self.config().map_err(io::Error::other)?);
+        let provider = provider().map_err(io::Error::other)?;
+        let connector = TlsConnector::from(self.config(provider).map_err(io::Error::other)?);
         let connecting = connector.connect(
             name,
             Plain {
@@ -294,10 +301,12 @@ impl ResolvesClientCert for PemFiles<CertifiedKey, 2> {
 }
 
 /// The cryptography that the program has installed for all of rustls, or else our default.
-#[expect(deprecated, reason = "the recommended provider takes minutes to build")]
-fn provider() -> Arc<CryptoProvider> {
-    let installed = CryptoProvider::get_default().cloned();
-    installed.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
+fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    let provider = CryptoProvider::get_default().cloned();
+    #[cfg(feature = "tls")]
+    #[expect(deprecated, reason = "the recommended provider takes minutes to build")]
+    let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
+    provider.ok_or(TlsError::NoProvider)
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
@@ -333,7 +342,8 @@ fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
 /// Reads a certificate and its key, and checks that they belong together.
 fn certified(certificate: &[u8], key: &[u8]) -> Result<CertifiedKey, TlsError> {
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|it| unquoted(it, TlsError::Key))?;
-    CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(TlsError::Unusable)
+    CertifiedKey::from_der(certificates(certificate)?, key, &*provider()?)
+        .map_err(TlsError::Unusable)
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
