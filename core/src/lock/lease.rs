@@ -856,6 +856,11 @@ impl Lease {
         true
     }
 
+    /// Whether the caller has requested a renewal that waits for the pending one.
+    pub(crate) fn renews_again(&self) -> bool {
+        self.upkeep.renew_again
+    }
+
     /// Requests a new length of the lease. Returns true if a pending renewal must end first.
     pub(crate) fn extend(&mut self, ttl: Ttl) -> bool {
         self.wanted = ttl;
@@ -867,6 +872,7 @@ impl Lease {
     /// the lease keeps other clients away meanwhile.
     pub(crate) fn lose(&mut self, cx: &mut Context, cause: LeaseLostCause) {
         self.is_held = false;
+        cx.renewals.waiting.forget(self.id.index());
         // our place in a fair queue may outlast the key, and would then keep other waiters away
         if let Some(mut places) = self.upkeep.places
             && let Some(release) =

@@ -194,10 +194,11 @@ impl Locks {
         self.advance(now);
         self.holding(lock.0, Lease::expire);
         check_ttl(&self.cx.config, ttl)?;
-        let asked = self.holding(lock.0, |lease, cx| {
-            (lease.extend(ttl), cx.group(&lease.keys, cx.nodes.connected))
-        });
-        let (is_pending, group) = asked.ok_or(UnknownLock)?;
+        let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
+        let group = self.cx.group(&lease.keys, self.cx.nodes.connected);
+        let adds_renewal = !lease.renews_again();
+        let is_pending = self.holding(lock.0, |lease, _| lease.extend(ttl));
+        let is_pending = is_pending.ok_or(UnknownLock)?;
         let is_result = |event: &&Event| {
             matches!(event, Event::Extended(Extended { lock: of, .. })
                 | Event::ExtendFailed(ExtendFailed { lock: of, .. }) if *of == lock)
@@ -206,10 +207,12 @@ impl Locks {
         if !is_pending {
             self.holding(lock.0, Lease::renew);
         }
-        // This renewal has not waited for capacity, so the most urgent automatic one goes with it. Otherwise a stream of such
+        // This renewal does not wait for capacity, so the most urgent automatic one goes with it. Otherwise a stream of such
         // calls could keep the nodes full, and other locks would expire.
-        let waiting = self.cx.renewals.waiting.next(|it| it == group);
-        if let Some(id) = waiting.and_then(|index| self.table.entries.id_at(index)) {
+        if adds_renewal
+            && let Some(index) = self.cx.renewals.waiting.next(|it| it == group)
+            && let Some(id) = self.table.entries.id_at(index)
+        {
             self.holding(id, Lease::renew_or_retry);
         }
         Ok(earlier)

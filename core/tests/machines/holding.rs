@@ -958,6 +958,40 @@ fn calls_of_extend_do_not_starve_an_automatic_renewal() {
     assert!(renewed >= 4, "{renewed} renewals");
 }
 
+/// Only a call that causes a renewal lets a waiting one go, and a lost lock does not take that place.
+#[test]
+fn a_call_of_extend_takes_one_waiting_renewal_along() {
+    let mut world = World::new(3);
+    let (short, long) = (Ttl::from_millis(1_000), Ttl::from_millis(12_000));
+    let caller = world.hold();
+    world.set.extend(world.now, caller, long).unwrap();
+    let command = world.command(Operation::Extend);
+    world.answer_all(&command, &Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+    hold_many(&mut world, 1_100, long);
+    world.set.extend(world.now, caller, long).unwrap();
+    while world.now < at(4_000) {
+        world.run_to(4_000);
+        commands(&mut world);
+    }
+    // this lock expires while it waits for capacity
+    let request = AcquireRequest::new("short", short);
+    world.set.acquire(world.now, request).unwrap();
+    let command = world.command(Operation::Acquire);
+    world.answer_all(&command, &Said::Done);
+    assert!(matches!(world.event(), Event::Acquired(_)));
+    while world.now < at(5_000) {
+        world.run_to(5_000);
+        world.no_command();
+    }
+    assert!(matches!(world.event(), Event::Lost(_)));
+    // the caller's own renewal is pending, so its calls cause one more renewal together
+    for expected in [1, 0, 0] {
+        world.set.extend(world.now, caller, long).unwrap();
+        assert_eq!(commands(&mut world).len(), expected);
+    }
+}
+
 /// A node in the test below. It answers its open commands in order.
 #[derive(Default)]
 struct Server {
