@@ -122,7 +122,7 @@ pub(crate) fn keep_from_new_threads<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The signals that [`Signals`] catches, unless they are ignored.
+/// All named signals except [`LEFT_ALONE`].
 fn caught() -> impl Iterator<Item = Named> {
     Named::iterator().filter(|it| !LEFT_ALONE.map(Signal::as_raw).contains(&(*it as i32)))
 }

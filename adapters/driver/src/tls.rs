@@ -36,12 +36,12 @@ const HUNG_UP: [io::ErrorKind; 2] = [io::ErrorKind::BrokenPipe, io::ErrorKind::C
 const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may \
     drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
 
-/// The TLS settings for nodes and sentinels with `rediss://` URLs. They need the feature `tls`. By default, the client trusts the
-/// same certificates as the operating system.
+/// The TLS settings for nodes and sentinels with `rediss://` URLs. They need the feature `tls` or `tls-no-provider`. By default, the
+/// client trusts the same certificates as the operating system.
 ///
-/// That feature turns on the feature `ring` of rustls. If your program also has `aws-lc-rs`, the default of rustls, then rustls
+/// The feature `tls` turns on the feature `ring` of rustls. If your program also has `aws-lc-rs`, the default of rustls, then rustls
 /// can't choose between the two, and your own TLS code may panic. In that case, use the feature `tls-no-provider` instead, and call
-/// `rustls::crypto::aws_lc_rs::default_provider().install_default()` at the start of your program. With both features, quorlock
+/// `rustls::crypto::aws_lc_rs::default_provider().install_default()` at the start of your program. With either feature, quorlock
 /// uses the provider that you install.
 ///
 /// ```
@@ -112,7 +112,7 @@ impl Tls {
     /// Trusts only certificates that are signed by the authorities in `pem`.
     ///
     /// # Errors
-    /// `pem` has no valid certificate.
+    /// `pem` has no valid certificate. Or there is [no provider](TlsError::NoProvider).
     pub fn ca(mut self, pem: &[u8]) -> Result<Self, TlsError> {
         (self.roots, self.ca_file) = (Some(Arc::new(roots(pem)?)), None);
         // builds the configuration again, so that errors show up early
@@ -137,7 +137,7 @@ impl Tls {
     /// intermediate authorities follow that of the client.
     ///
     /// # Errors
-    /// The certificate or the key is missing, or they do not belong together.
+    /// The certificate or the key is missing, or they do not belong together. Or there is [no provider](TlsError::NoProvider).
     pub fn identity(mut self, certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let identity = SingleCertAndKey::from(certified(certificate, key)?);
         self.identity = Some(Arc::new(identity));
@@ -150,7 +150,7 @@ impl Tls {
     /// them on a local file system.
     ///
     /// # Errors
-    /// A file can't be read now, the certificate or the key is missing, or they do not belong together.
+    /// A file can't be read now, or [`identity`](Self::identity) would fail.
     pub fn identity_files(
         mut self,
         certificate: impl Into<PathBuf>,

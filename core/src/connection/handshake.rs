@@ -64,9 +64,9 @@ pub enum SessionError {
         "the server evicts keys (maxmemory-policy {0}): set the policy noeviction, or accept eviction for this node"
     )]
     Evicts(Box<str>),
-    /// The server has answered `INFO memory` with an error that may pass, so its eviction policy is not known.
+    /// The server has answered `INFO memory` with a temporary error, so its eviction policy is not known.
     #[error(
-        "INFO memory has failed ({0}), so the server may evict keys: if that goes on, check its policy, and accept eviction for this node"
+        "INFO memory has failed ({0}), so the server may evict keys: if that goes on, make sure that its policy is noeviction, and then accept eviction for this node"
     )]
     MayEvict(ServerError),
     /// The server has refused the handshake.
