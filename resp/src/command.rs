@@ -88,7 +88,7 @@ impl CommandDecoder {
         let Some(len) = len else {
             return self.scanner.failure().map_or(Ok(None), Err);
         };
-        let frame = Frame::new(tape, input, len);
+        let frame = Frame::new(&self.scanner, input, len);
         self.scanner.reset();
         self.checked = 0;
         Ok(Some(CommandFrame { frame }))

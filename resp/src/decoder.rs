@@ -56,7 +56,7 @@ impl Decoder {
     pub fn decode<'a>(&'a mut self, input: &'a [u8]) -> Result<Option<Reply<'a>>, DecodeError> {
         let single = match self.scanner.tiny(input) {
             Some(tiny) => Some(tiny),
-            None => self.scanner.bulk(input),
+            None => self.scanner.single(input),
         };
         let (len, entries, root) = match single {
             Some(single) => (single.len, &[][..], single.entry),
@@ -85,15 +85,11 @@ impl Decoder {
 
     #[inline]
     fn decode_larger_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
-        if let Some(single) = self
-            .scanner
-            .bulk(input)
-            .or_else(|| self.scanner.one_line(input))
-        {
+        if let Some(single) = self.scanner.single(input) {
             return Ok(Some(Frame::single(single.entry, input, single.len)));
         }
         match self.scanner.advance(input) {
-            Some(len) => Ok(Some(Frame::new(self.scanner.tape(), input, len))),
+            Some(len) => Ok(Some(Frame::new(&self.scanner, input, len))),
             None => self.unfinished(),
         }
     }

@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::error::DecodeError;
 use crate::iter::Pairs;
 use crate::reply::Reply;
+use crate::scan::Scanner;
 use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
@@ -23,7 +24,7 @@ pub struct Frame {
 
 #[derive(Clone)]
 enum Content {
-    /// A value from [`Scanner::tiny`](crate::scan::Scanner::tiny), or an empty array. Its bytes follow from the value.
+    /// A value from [`Scanner::tiny`], or an empty array. Its bytes follow from the value.
     Tiny(TapeEntry),
     /// An integer of up to five characters. The bytes begin with its line.
     Integer(i32, [u8; 8]),
@@ -86,16 +87,18 @@ impl Frame {
             return Self { content };
         }
         let Some(single) = Single::new(entry, input, len) else {
-            return Self::new(&[entry], input, len);
+            let content = Content::Long(Box::new(Long::new(&[entry], input, len)));
+            return Self { content };
         };
         input.advance(len);
         let content = Content::Single(single);
         Self { content }
     }
 
-    /// Takes the first `len` bytes of `input`, which `tape` describes.
+    /// Takes the first `len` bytes of `input`, which `scanner` has just read.
     #[inline]
-    pub(crate) fn new(tape: &[TapeEntry], input: &mut BytesMut, len: usize) -> Self {
+    pub(crate) fn new(scanner: &Scanner, input: &mut BytesMut, len: usize) -> Self {
+        let tape = scanner.tape();
         // an array without further entries is empty
         if let [entry] = *tape
             && entry.tag == Tag::Array
@@ -103,15 +106,12 @@ impl Frame {
             input.advance(len);
             return Self::tiny(entry);
         }
-        let content = match Short::new(tape, input, len) {
+        let content = match Short::new(scanner, input, len) {
             Some(short) => {
                 input.advance(len);
                 Content::Short(short)
             }
-            None => Content::Long(Box::new(Long::new(
-                tape,
-                input.split_to(len.min(input.len())).freeze(),
-            ))),
+            None => Content::Long(Box::new(Long::new(tape, input, len))),
         };
         Self { content }
     }
@@ -199,23 +199,18 @@ impl Single {
 impl Short {
     /// Copies the first `len` bytes of `input` and their tape, if they are short enough.
     #[inline]
-    fn new(tape: &[TapeEntry], input: &[u8], len: usize) -> Option<Box<Self>> {
-        if tape.len() > SHORT_ENTRIES || len > SHORT_BYTES {
+    fn new(scanner: &Scanner, input: &[u8], len: usize) -> Option<Box<Self>> {
+        let count = scanner.tape().len();
+        if count > SHORT_ENTRIES || len > SHORT_BYTES {
             return None;
         }
         let mut short = Box::new(Self {
-            entries: [TapeEntry::NULL; SHORT_ENTRIES],
-            count: u8::try_from(tape.len()).ok()?,
+            // a fixed number of entries, for the same reason as in `copy_start`
+            entries: *scanner.padded_tape().first_chunk()?,
+            count: u8::try_from(count).ok()?,
             bytes: [0; SHORT_BYTES],
             len: u8::try_from(len).ok()?,
         });
-        // Copies each field by itself, because the scanner has just written them in the same way. Reading a whole entry right
-        // after that would make the processor wait.
-        for (place, entry) in short.entries.iter_mut().zip(tape) {
-            place.value = entry.value;
-            place.len = entry.len;
-            place.tag = entry.tag;
-        }
         copy_start(&mut short.bytes, input);
         Some(short)
     }
@@ -241,7 +236,9 @@ fn copy_end(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
 }
 
 impl Long {
-    fn new(tape: &[TapeEntry], bytes: Bytes) -> Self {
+    /// Splits the first `len` bytes off `input`, without copying them.
+    fn new(tape: &[TapeEntry], input: &mut BytesMut, len: usize) -> Self {
+        let bytes = input.split_to(len.min(input.len())).freeze();
         let (entries, root) = match tape {
             [root] => (Box::default(), *root),
             entries => (entries.into(), TapeEntry::NULL),

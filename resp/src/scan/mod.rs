@@ -24,7 +24,7 @@ pub(crate) struct Scanner {
     limits: DecodeLimits,
     /// Whether the limits are so high that no text of a [usual] form can exceed them.
     roomy: bool,
-    /// Whether `tiny`, `bulk` and `one_line` may read the next frame: no frame is half read, there is no error, and `roomy` is
+    /// Whether `tiny` and `single` may read the next frame: no frame is half read, there is no error, and `roomy` is
     /// true.
     fresh: bool,
     nest: Nest,
@@ -119,36 +119,26 @@ impl Scanner {
         Some(tiny)
     }
 
-    /// Reads a frame that is a bulk string of up to 999 bytes. It does not write to the tape.
+    /// Reads a frame that is an integer, a line of text, or a bulk string of up to 999 bytes. It does not write to the tape.
     #[inline(always)]
     #[expect(
         clippy::inline_always,
         reason = "a function call takes a third as long as the whole function"
     )]
-    pub(crate) fn bulk(&mut self, input: &[u8]) -> Option<Usual> {
-        if !self.fresh || input.first() != Some(&b'$') {
-            return None;
-        }
-        let bulk = usual::bulk(word::load_at(input, 0), input, 0)?;
-        self.examine(bulk.len - bulk.unseen());
-        Some(bulk)
-    }
-
-    /// Reads a frame that is an integer, a simple string or an error. It does not write to the tape.
-    #[inline]
-    pub(crate) fn one_line(&mut self, input: &[u8]) -> Option<Usual> {
+    pub(crate) fn single(&mut self, input: &[u8]) -> Option<Usual> {
         if !self.fresh {
             return None;
         }
         let head = word::load_at(input, 0);
-        let line = match word::first(head) {
+        let single = match word::first(head) {
+            b'$' => usual::bulk(head, input, 0),
             b':' => usual::integer(head, input, 0),
             b'+' => usual::line(Tag::Simple, head, input, 0),
             b'-' => usual::line(Tag::Error, head, input, 0),
             _ => None,
         }?;
-        self.examine(line.len);
-        Some(line)
+        self.examine(single.len - single.unseen());
+        Some(single)
     }
 
     /// Goes on reading `input`, which must begin with the current frame. Returns the length of the frame if it is complete;
@@ -257,6 +247,11 @@ impl Scanner {
     /// The entries of the last frame, as far as it was read.
     pub(crate) fn tape(&self) -> &[TapeEntry] {
         self.nest.room.get(..self.nest.len).unwrap_or_default()
+    }
+
+    /// Like [`tape`](Self::tape), with unused entries after it.
+    pub(crate) fn padded_tape(&self) -> &[TapeEntry] {
+        &self.nest.room
     }
 
     /// How many bytes are needed at least, besides the last input.

@@ -62,15 +62,15 @@ impl Scanner {
             let Some(place) = tape.get_mut(len) else {
                 break false;
             };
+            // the two most frequent types get a branch of their own, which is faster than the jump of a `match`
             let value = if head & 0xff == u64::from(b':') {
                 integer(head, input, at)
+            } else if head & 0xff == u64::from(b'$') {
+                let bulk = bulk(head, input, at);
+                unseen += bulk.map_or(0, |bulk| bulk.unseen());
+                bulk
             } else {
                 match word::first(head) {
-                    b'$' => {
-                        let bulk = bulk(head, input, at);
-                        unseen += bulk.map_or(0, |bulk| bulk.unseen());
-                        bulk
-                    }
                     b'+' => line(Tag::Simple, head, input, at),
                     b'-' => line(Tag::Error, head, input, at),
                     b',' => double(head),
@@ -84,7 +84,7 @@ impl Scanner {
                             b'>' => Tag::Push,
                             _ => break false,
                         };
-                        let Some((count, behind)) = header(head) else {
+                        let Some((count, behind)) = count(head) else {
                             break false;
                         };
                         let children = count << u32::from(tag.is_paired());
@@ -157,26 +157,32 @@ pub(super) fn tiny(head: u64) -> Option<Usual> {
     })
 }
 
-/// Reads a header with one to three digits. Returns the number, and the length including CR LF. It uses branches, which are
-/// predicted well. With arithmetic, the next load would wait for the result.
+/// Reads a header with one to three digits. Returns the number, and the length including CR LF. It chooses between one and two
+/// digits without a branch: short texts have both lengths in random order, so the processor would often mispredict it.
 #[inline(always)]
+#[expect(clippy::needless_bitwise_bool, reason = "`&&` would be a branch")]
 pub(super) fn header(head: u64) -> Option<(u32, usize)> {
     let first = digit(head >> 8)?;
+    let second = u32::from(word::first(head >> 16).wrapping_sub(b'0'));
+    // a leading zero is not allowed
+    let has_second = (second < 10) & (first != 0);
+    let number = select_unpredictable(has_second, first * 10 + second, first);
+    let rest = select_unpredictable(has_second, head >> 24, head >> 16);
+    if rest & 0xffff == CR_LF {
+        return Some((number, 4 + usize::from(has_second)));
+    }
+    let number = number * 10 + digit(rest)?;
+    (has_second && (rest >> 8) & 0xffff == CR_LF).then_some((number, 6))
+}
+
+/// Like [`header`], for an array or map. Most have fewer than ten children, so a branch is faster here.
+#[inline(always)]
+fn count(head: u64) -> Option<(u32, usize)> {
     if (head >> 16) & 0xffff == CR_LF {
-        return Some((first, 4));
+        Some((digit(head >> 8)?, 4))
+    } else {
+        header(head)
     }
-    if first == 0 {
-        return None;
-    }
-    let two = first * 10 + digit(head >> 16)?;
-    if (head >> 24) & 0xffff == CR_LF {
-        return Some((two, 5));
-    }
-    let three = two * 10 + digit(head >> 24)?;
-    if (head >> 32) & 0xffff == CR_LF {
-        return Some((three, 6));
-    }
-    None
 }
 
 /// The lowest byte as a digit.
@@ -265,8 +271,7 @@ fn ends_line(input: &[u8], at: usize) -> bool {
     input.get(at..at + 2) == Some(b"\r\n")
 }
 
-/// Reads an integer of up to 16 digits. Unlike [`header`], it converts the digits without branches, because the position of the
-/// next value does not depend on the number.
+/// Reads an integer of up to 16 digits. It converts all digits of a word at once.
 #[inline(always)]
 pub(super) fn integer(head: u64, input: &[u8], at: usize) -> Option<Usual> {
     let digits = head >> 8;

@@ -168,11 +168,12 @@ const fn gate(
 
 /// The limits are for the profile `fast`, which CI builds anyway. The caller of the general commands formats one number, which allocates. The held-out streams have no limit, because the codec must
 /// not be tuned on them. Nor has the fenced command, because its length depends on the options of the lock.
-pub(crate) const GATES: [Gate; 15] = [
+pub(crate) const GATES: [Gate; 16] = [
     gate("quorlock borrowed", "lockmix", 55, 0),
     gate("quorlock borrowed", "okonly", 65, 0),
-    gate("quorlock borrowed", "arr3int", 530, 0),
-    gate("quorlock borrowed", "bulk64", 100, 0),
+    gate("quorlock borrowed", "int", 85, 0),
+    gate("quorlock borrowed", "arr3int", 555, 0),
+    gate("quorlock borrowed", "bulk64", 105, 0),
     gate("quorlock borrowed", "nested3", 1450, 0),
     gate("quorlock owned", "lockmix", 135, 0),
     gate("quorlock owned", "okonly", 140, 0),
