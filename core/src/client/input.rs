@@ -284,7 +284,7 @@ impl Reader<'_> {
                 let cx = &mut self.locks.cx;
                 cx.nodes.note_error(node, None);
                 for command in self.deferred.coalesced.drain(..answered) {
-                    cx.on_release_answer(node, command.sender, Ok(ReleaseReply::Released));
+                    cx.on_release_answer(node, command, Ok(ReleaseReply::Released));
                 }
                 self.locks.try_close();
             }

@@ -56,7 +56,7 @@ use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Instruction};
+use crate::wire::command::{Command, CommandId, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError};
 
 /// The most immediate retries in a row. They mostly follow a round in which only the token was wrong, and usually one is enough.
@@ -410,8 +410,7 @@ impl Acquisition {
         };
         cx.send(Command {
             asking: round.redirects.asking,
-            use_eval,
-            ..Command::new((self.id, self.attempt), to, keys, instruction)
+            ..Command::new((self.id, self.attempt), to, keys, instruction).with_eval(use_eval)
         });
     }
 
@@ -452,7 +451,7 @@ impl Acquisition {
         &mut self,
         cx: &mut Context,
         node: NodeId,
-        attempt: u32,
+        command: CommandId,
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
@@ -463,7 +462,7 @@ impl Acquisition {
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
         let answer = match answer {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
-            RoundAnswer::Script(answer) => return self.on_vote(cx, node, attempt, answer),
+            RoundAnswer::Script(answer) => return self.on_vote(cx, node, command, answer),
         };
         let has_failed = match answer {
             // A success counts only if the node is still in `needs_no_script`. It may have left since we asked, by permanently
@@ -472,7 +471,7 @@ impl Acquisition {
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
         if let State::Acquiring(round) = &mut self.state
-            && self.attempt == attempt
+            && self.attempt == command.attempt
         {
             if round.asked_twice.union(round.failed).contains(node) {
                 return Next::Stay;
@@ -486,10 +485,10 @@ impl Acquisition {
             }
         }
         match answer {
-            Ok(true) => self.on_vote(cx, node, attempt, Ok(AcquireReply::Granted)),
+            Ok(true) => self.on_vote(cx, node, command, Ok(AcquireReply::Granted)),
             // the round is over, and the node has given no reason for its refusal
             Ok(false) => Next::Stay,
-            Err(error) => self.on_vote(cx, node, attempt, Err(error)),
+            Err(error) => self.on_vote(cx, node, command, Err(error)),
         }
     }
 
@@ -514,27 +513,27 @@ impl Acquisition {
         &mut self,
         cx: &mut Context,
         node: NodeId,
-        attempt: u32,
+        command: CommandId,
         answer: Result<AcquireReply, CommandError>,
     ) -> Next {
         let has_kept = matches!(&self.state, State::Acquiring(round) if round.split.times_kept > 0);
-        let is_current = self.attempt == attempt;
+        let is_current = self.attempt == command.attempt;
         if let Some(history) = &mut self.history {
             let is_grant = answer == Ok(AcquireReply::Granted);
             if is_grant {
-                history.former_holder.on_granted(cx.now, node, attempt);
+                history
+                    .former_holder
+                    .on_granted(cx.now, node, command.attempt);
             }
             if is_grant || answer.is_ok() && (has_kept || self.request.adopts.is_some()) {
                 history.known_alive.insert(node);
             }
         }
-        match &mut self.state {
-            State::Acquiring(round) if is_current => {
+        match self.state {
+            State::Acquiring(_) if is_current => {
                 // the node has answered the pending round, so it is no straggler; an answer to an earlier round would not show that
                 cx.nodes.stragglers.remove(node);
-                if answer.as_ref().is_err_and(CommandError::is_no_script)
-                    && round.sent_eval.insert(node)
-                {
+                if answer.as_ref().is_err_and(|it| it.needs_eval(command)) {
                     self.ask(cx, node.into(), true);
                     return Next::Stay;
                 }

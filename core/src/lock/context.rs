@@ -21,7 +21,7 @@ use crate::quorum::Group;
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
 use crate::util::slab::{Id, Slab};
-use crate::wire::command::Command;
+use crate::wire::command::{Command, CommandId};
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -361,16 +361,17 @@ impl Context {
     pub(crate) fn on_release_answer(
         &mut self,
         node: NodeId,
-        id: Id,
+        command: CommandId,
         answer: Result<ReleaseReply, CommandError>,
     ) {
+        let id = command.release.unwrap_or(command.sender);
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
         match answer {
             Ok(reply) => release.on_reply(self.now, &self.nodes, node, reply),
             Err(error) => {
-                if release.on_error(self.now, &mut self.nodes, node, &error) {
+                if release.on_error(self.now, &mut self.nodes, node, command, &error) {
                     self.send_release(id, self.nodes.connected.intersection(node.into()), true);
                 }
             }
@@ -378,28 +379,31 @@ impl Context {
         self.resume_release(id);
     }
 
-    /// A node has answered a handover that included this release, or will not answer it.
+    /// A node has answered a handover, or will not answer it. This handles the release in it, if it has one.
     pub(crate) fn on_handover_answer(
         &mut self,
         node: NodeId,
-        id: Id,
+        command: CommandId,
         answer: Result<(ReleaseReply, AcquireReply), CommandError>,
     ) {
+        let id = command.release.unwrap_or(Id::NONE);
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };
         match answer {
             Ok(replies) => match release.on_handover(self.now, node, replies) {
-                HandoverResult::Executed => return self.on_release_answer(node, id, Ok(replies.0)),
+                HandoverResult::Executed => {
+                    return self.on_release_answer(node, command, Ok(replies.0));
+                }
                 HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
                 HandoverResult::Unreplicated => {}
             },
             // the node has refused both parts, so it gets the release on its own, which it may accept
             Err(CommandError::Refused(error)) => {
-                release.on_handover_refused(self.now, &mut self.nodes, node, &error);
+                release.on_handover_refused(self.now, &mut self.nodes, node, command, &error);
                 self.send_release(id, self.nodes.connected.intersection(node.into()), true);
             }
-            Err(error) => return self.on_release_answer(node, id, Err(error)),
+            Err(error) => return self.on_release_answer(node, command, Err(error)),
         }
         self.settle_release(id);
     }

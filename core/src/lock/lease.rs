@@ -23,7 +23,7 @@ use crate::owner::Owner;
 use crate::quorum::{Decision, Group};
 use crate::time::{Instant, Ttl};
 use crate::util::slab::Id;
-use crate::wire::command::{Claim, Command, Instruction};
+use crate::wire::command::{Claim, Command, CommandId, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError, ExtendReply};
 
 /// A lock that was granted, until its caller releases it.
@@ -78,7 +78,7 @@ struct Upkeep {
     /// Another renewal was requested while one was pending.
     renew_again: bool,
     /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
-    sent_eval: NodeSet,
+    resent_repair: NodeSet,
     /// How many renewals have failed in a row.
     failures: u32,
     /// Nodes that got the key back since the last renewal.
@@ -97,7 +97,7 @@ impl Upkeep {
         renewal: None,
         renewing: NodeSet::EMPTY,
         renew_again: false,
-        sent_eval: NodeSet::EMPTY,
+        resent_repair: NodeSet::EMPTY,
         failures: 0,
         repaired: NodeSet::EMPTY,
         returned: NodeSet::EMPTY,
@@ -148,8 +148,6 @@ struct Renewal {
     held_by_other: NodeSet,
     /// Nodes without a connection, or whose answer was an error or got lost.
     failed: NodeSet,
-    /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    sent_eval: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
     asked_later: NodeSet,
 }
@@ -167,7 +165,6 @@ impl Renewal {
             missing: NodeSet::EMPTY,
             held_by_other: NodeSet::EMPTY,
             failed: group.voters.difference(connected),
-            sent_eval: NodeSet::EMPTY,
             asked_later: NodeSet::EMPTY,
         }
     }
@@ -181,8 +178,7 @@ impl Renewal {
         let unasked = self.failed.union(free);
         let again = unasked.intersection(connected);
         self.failed = unasked.difference(again);
-        // each try may send the text of the script again, and follow redirects again
-        self.sent_eval = self.sent_eval.difference(again);
+        // each try may follow redirects again
         self.redirects = Redirects::NONE;
         self.outcome = Decision::Pending;
         again
@@ -521,7 +517,7 @@ impl Lease {
         &mut self,
         cx: &mut Context,
         node: NodeId,
-        attempt: u32,
+        command: CommandId,
         answer: &Result<ExtendReply, CommandError>,
     ) {
         // an answer that comes this late can't save the lease
@@ -531,7 +527,7 @@ impl Lease {
         self.upkeep.renewing.remove(node);
         let has_won = |it: Renewal| it.outcome == Decision::Won && it.group.voters.contains(node);
         let is_after_quorum = self.upkeep.renewal.is_some_and(has_won);
-        if self.attempt != attempt {
+        if self.attempt != command.attempt {
             self.note_keys_end(cx);
             if is_after_quorum && *answer == Ok(ExtendReply::Missing) {
                 // a slow node may never answer before the next renewal
@@ -552,14 +548,13 @@ impl Lease {
         let Some(renewal) = &mut upkeep.renewal else {
             return;
         };
-        if answer.as_ref().is_err_and(CommandError::is_no_script) && renewal.sent_eval.insert(node)
-        {
+        if answer.as_ref().is_err_and(|it| it.needs_eval(command)) {
             self.ask_to_renew(cx, node.into(), true);
             return;
         }
         // A renewal can overtake a repair that was sent again after `NOSCRIPT`. Count that as a failure, so that the client asks
         // this node again.
-        let is_early = *answer == Ok(ExtendReply::Missing) && upkeep.sent_eval.contains(node);
+        let is_early = *answer == Ok(ExtendReply::Missing) && upkeep.resent_repair.contains(node);
         let reply = answer.as_ref().ok().copied().filter(|_| !is_early);
         let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));
         match reply {
@@ -710,7 +705,7 @@ impl Lease {
         // Skip nodes that have not answered a repair that we resent after `NOSCRIPT`. With two pending repairs, the first could
         // find another owner and remove the node from `may_hold`. The second could then set our key, and we would never release
         // it.
-        self.ask_to_repair(cx, nodes.difference(self.upkeep.sent_eval), false);
+        self.ask_to_repair(cx, nodes.difference(self.upkeep.resent_repair), false);
     }
 
     fn ask_to_repair(&mut self, cx: &mut Context, nodes: NodeSet, use_eval: bool) {
@@ -739,12 +734,12 @@ impl Lease {
         answer: &Result<AcquireReply, CommandError>,
     ) {
         if answer.as_ref().is_err_and(CommandError::is_no_script)
-            && self.upkeep.sent_eval.insert(node)
+            && self.upkeep.resent_repair.insert(node)
         {
             self.ask_to_repair(cx, node.into(), true);
             return;
         }
-        self.upkeep.sent_eval.remove(node);
+        self.upkeep.resent_repair.remove(node);
         match answer {
             Ok(AcquireReply::Granted) => {
                 self.upkeep.repaired.insert(node);
@@ -905,8 +900,7 @@ impl Lease {
                 .renewal
                 .as_ref()
                 .is_some_and(|it| it.redirects.asking),
-            use_eval,
-            ..Command::new((self.id, self.attempt), to, keys, instruction)
+            ..Command::new((self.id, self.attempt), to, keys, instruction).with_eval(use_eval)
         });
     }
 }

@@ -19,7 +19,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::time::Instant;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Instruction};
+use crate::wire::command::{Command, CommandId, Instruction};
 use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -63,8 +63,6 @@ pub(crate) struct PendingRelease {
     /// Nodes on which this release may run before our acquire, because we sent it before `window` ended. If the acquire may still
     /// wait on an old connection to such a node, the client sends the release again when `window` ends.
     may_overtake: NodeSet,
-    /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    sent_eval: NodeSet,
     /// Each node gets the text of the script, not only its digest.
     pub(super) needs_eval: bool,
     /// Redirects between the nodes of a cluster.
@@ -120,7 +118,6 @@ impl PendingRelease {
             retrying: NodeSet::EMPTY,
             in_doubt: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
-            sent_eval: NodeSet::EMPTY,
             needs_eval: false,
             redirects: Redirects::NONE,
             released: NodeSet::EMPTY,
@@ -183,10 +180,10 @@ impl PendingRelease {
     ) {
         let to = self.note_sent(now, nodes);
         let successor = self.successor.take().map(|it| *it);
+        let use_eval = use_eval || self.needs_eval;
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
-            use_eval: use_eval || self.needs_eval,
-            ..Command::new((sender, 0), to, self.keys.clone(), instruction)
+            ..Command::new((sender, 0), to, self.keys.clone(), instruction).with_eval(use_eval)
         };
         let mut delete_on = to;
         if let Some(next) = &self.next_owner
@@ -270,6 +267,7 @@ impl PendingRelease {
         now: Instant,
         nodes: &mut Nodes,
         node: NodeId,
+        command: CommandId,
         error: &CommandError,
     ) -> bool {
         self.pending.remove(node);
@@ -282,7 +280,6 @@ impl PendingRelease {
         }
         match error {
             CommandError::ConnectionLost => {
-                self.sent_eval.remove(node);
                 self.doubt(node);
                 self.unsent.insert(node);
             }
@@ -290,7 +287,7 @@ impl PendingRelease {
                 self.unsent.insert(node);
             }
             CommandError::Refused(error) => match error.kind() {
-                ErrorKind::NoScript if self.sent_eval.insert(node) => {
+                ErrorKind::NoScript if !command.was_eval => {
                     self.unsent.insert(node);
                     return true;
                 }
@@ -329,6 +326,7 @@ impl PendingRelease {
         now: Instant,
         nodes: &mut Nodes,
         node: NodeId,
+        command: CommandId,
         error: &ServerError,
     ) {
         self.pending.remove(node);
@@ -337,7 +335,7 @@ impl PendingRelease {
         }
         if let Some(next) = &mut self.next_owner {
             match error.kind() {
-                ErrorKind::NoScript if self.sent_eval.insert(node) => {}
+                ErrorKind::NoScript if !command.was_eval => {}
                 // a full server can still delete a key
                 ErrorKind::Transient if error.code() == "OOM" => next.on_refused(nodes, node),
                 ErrorKind::NoScript | ErrorKind::Transient => return self.pause(node, now),
@@ -477,7 +475,6 @@ impl PendingRelease {
         if let Some(next) = &mut self.next_owner {
             next.retarget(nodes);
         }
-        self.sent_eval = NodeSet::EMPTY;
     }
 
     /// Notes that a release may have deleted our key on this node, unless the node has said before that it lacks our key.
@@ -487,9 +484,8 @@ impl PendingRelease {
         }
     }
 
-    /// Sends the release to this node again after a pause. That attempt may fall back to `EVAL` again.
+    /// Sends the release to this node again after a pause.
     fn pause(&mut self, node: NodeId, now: Instant) {
-        self.sent_eval.remove(node);
         self.retry(node, now + RETRY.pause(u32::from(self.pauses) + 1));
     }
 

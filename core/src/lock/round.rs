@@ -47,8 +47,6 @@ pub(crate) struct Round {
     pub(crate) not_sent: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_twice: NodeSet,
-    /// Nodes that were sent the text of the script after `NOSCRIPT`.
-    pub(crate) sent_eval: NodeSet,
     /// The fencing token that the round proposes.
     pub(crate) token: Option<FencingToken>,
     /// When the round is lost if it is still undecided.
@@ -140,7 +138,6 @@ impl Round {
             asked_with_set: NodeSet::EMPTY,
             not_sent: NodeSet::EMPTY,
             asked_twice: NodeSet::EMPTY,
-            sent_eval: NodeSet::EMPTY,
             token,
             ends,
             split: SplitVote::of(started),

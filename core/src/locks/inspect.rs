@@ -159,9 +159,6 @@ impl Inspections {
 }
 
 fn command(id: Id, to: NodeSet, keys: Keys) -> Command {
-    Command {
-        // this is rare, so the server may not know the script
-        use_eval: true,
-        ..Command::new((id, 0), to, keys, Instruction::Inspect)
-    }
+    // this is rare, so the server may not know the script
+    Command::new((id, 0), to, keys, Instruction::Inspect).with_eval(true)
 }

@@ -393,12 +393,14 @@ impl Locks {
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }
             Answer::Arm(answer) => {
-                let (cx, was_eval) = (&mut self.cx, id.attempt != 0);
-                let commands = &mut cx.commands;
-                if cx
-                    .nodes
-                    .on_arm_answer(cx.now, &cx.config, node, was_eval, answer, commands)
-                {
+                let Context {
+                    now,
+                    config,
+                    nodes,
+                    commands,
+                    ..
+                } = &mut self.cx;
+                if nodes.on_arm_answer(*now, config, node, id, answer, commands) {
                     self.on_node_change(node, None);
                 }
             }
@@ -414,14 +416,12 @@ impl Locks {
                 let error = unreplicated.as_ref().or(answer.as_ref().err());
                 self.cx.nodes.note_error(node, error);
                 self.holding(lock, |lease, cx| {
-                    lease.on_renewal_answer(cx, node, id.attempt, &answer);
+                    lease.on_renewal_answer(cx, node, id, &answer);
                 });
                 self.renew_waiting(node);
             }
             Answer::HandOver(answer) => {
-                if let Some(release) = id.release {
-                    self.cx.on_handover_answer(node, release, answer.clone());
-                }
+                self.cx.on_handover_answer(node, id, answer.clone());
                 let acquired = answer.map(|(_, acquired)| acquired);
                 return self.handle_answer(now, node, id, Answer::Acquire(acquired));
             }
@@ -431,7 +431,7 @@ impl Locks {
             }
             Answer::Release(answer) => {
                 self.cx.nodes.note_error(node, answer.as_ref().err());
-                self.cx.on_release_answer(node, lock, answer);
+                self.cx.on_release_answer(node, id, answer);
             }
             Answer::Repair(answer) => {
                 self.holding(lock, |lease, cx| lease.on_repair_answer(cx, node, &answer));
@@ -589,13 +589,13 @@ impl Locks {
             }
             Some(_) | None => {}
         }
-        let (id, attempt) = (command.sender, command.attempt);
+        let id = command.sender;
         let next = self.table.with(id, |lock| match lock {
             Lock::Acquiring(acquisition) => {
-                acquisition.on_answer(&mut self.cx, node, attempt, answer)
+                acquisition.on_answer(&mut self.cx, node, command, answer)
             }
             Lock::Held(lease) => {
-                lease.on_answer_after_grant(&self.cx, node, attempt, answer);
+                lease.on_answer_after_grant(&self.cx, node, command.attempt, answer);
                 Next::Stay
             }
             Lock::Lost(_) => Next::Stay,

@@ -15,7 +15,7 @@ use crate::lock::fairness::Fairness;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::slab::Id;
-use crate::wire::command::{Command, Instruction};
+use crate::wire::command::{Command, CommandId, Instruction};
 use crate::wire::reply::{ArmReply, CommandError};
 
 /// The pause after an error before the client asks again whether a node is armed.
@@ -158,11 +158,8 @@ impl Nodes {
     fn ask_to_arm(&mut self, node: NodeId, use_eval: bool, commands: &mut VecDeque<Command>) {
         self.set_trust(node, Trust::Arming);
         let keys = Bytes::from_static(ARMED_KEY).into();
-        let id = (Id::MIN, u32::from(use_eval));
-        commands.push_back(Command {
-            use_eval,
-            ..Command::new(id, node.into(), keys, Instruction::Arm)
-        });
+        let command = Command::new((Id::MIN, 0), node.into(), keys, Instruction::Arm);
+        commands.push_back(command.with_eval(use_eval));
     }
 
     /// Handles the answer to [`ask_to_arm`](Self::ask_to_arm). Returns true if the answer has decided whether the node votes.
@@ -171,7 +168,7 @@ impl Nodes {
         now: Instant,
         config: &Config,
         node: NodeId,
-        was_eval: bool,
+        command: CommandId,
         answer: Result<ArmReply, CommandError>,
         commands: &mut VecDeque<Command>,
     ) -> bool {
@@ -194,7 +191,7 @@ impl Nodes {
             }
             // the end of the connection is handled elsewhere
             Err(CommandError::ConnectionLost) => return false,
-            Err(error) if error.is_no_script() && !was_eval => {
+            Err(error) if error.needs_eval(command) => {
                 self.ask_to_arm(node, true, commands);
                 return false;
             }

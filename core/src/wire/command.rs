@@ -51,9 +51,11 @@ pub struct Command {
 pub struct CommandId {
     /// What has sent the command: a lock, a release, a key queue or an inspection.
     pub(crate) sender: Id,
-    /// The number of the round or renewal that has sent the command. For `Arm`, 1 means that it carried the text of the script.
+    /// The number of the round or renewal that has sent the command.
     pub(crate) attempt: u32,
     pub(crate) operation: Operation,
+    /// The command has carried the text of its script.
+    pub(crate) was_eval: bool,
     /// The release that is part of a handover.
     pub(crate) release: Option<Id>,
 }
@@ -64,6 +66,7 @@ impl CommandId {
         sender: Id::NONE,
         attempt: 0,
         operation: Operation::Clock,
+        was_eval: false,
         release: None,
     };
 }
@@ -239,6 +242,7 @@ impl Command {
             sender,
             attempt,
             operation: instruction.operation(),
+            was_eval: false,
             release: None,
         };
         Self {
@@ -249,6 +253,12 @@ impl Command {
             asking: false,
             use_eval: false,
         }
+    }
+
+    /// Sets [`use_eval`](Self::use_eval), and notes that in the id.
+    pub(crate) const fn with_eval(mut self, use_eval: bool) -> Self {
+        (self.use_eval, self.id.was_eval) = (use_eval, use_eval);
+        self
     }
 
     /// The kind of the instruction.

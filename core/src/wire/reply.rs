@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use quorlock_resp::{Items, Value};
 
-use super::command::Operation;
+use super::command::{CommandId, Operation};
 use super::server_error::{ErrorKind, ServerError};
 use crate::nodes::problem::Problem;
 use crate::owner::Owner;
@@ -163,6 +163,12 @@ impl CommandError {
     /// Whether the server does not know the script, and needs its text.
     pub(crate) fn is_no_script(&self) -> bool {
         matches!(self, Self::Refused(error) if error.kind() == ErrorKind::NoScript)
+    }
+
+    /// Whether the node must get this command again at once, with the text of its script. If the command had the text already,
+    /// `NOSCRIPT` is an error like any other.
+    pub(crate) fn needs_eval(&self, command: CommandId) -> bool {
+        self.is_no_script() && !command.was_eval
     }
 }
 

@@ -187,7 +187,7 @@ fn noscript_is_answered_with_the_text_once() {
     world.answer(0, &digest, failed("NOSCRIPT No matching script."));
     let text = world.command(Operation::Acquire);
     assert!(text.use_eval);
-    assert_eq!((text.owner, text.id), (digest.owner, digest.id));
+    assert_eq!(text.owner, digest.owner);
     world.answer(0, &text, failed("NOSCRIPT No matching script."));
     assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
 }

@@ -790,6 +790,22 @@ fn an_extension_falls_back_to_the_text_once() {
     world.no_command();
 }
 
+#[test]
+fn an_extension_falls_back_to_the_text_on_each_connection() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+    for _ in 0..2 {
+        let digest = world.command(Operation::Extend);
+        world.answer(0, &digest, failed("NOSCRIPT No matching script."));
+        let text = world.command(Operation::Extend);
+        assert!(text.use_eval && !digest.use_eval);
+        world.down(0);
+        world.answer(0, &text, Said::ConnectionLost);
+        world.ready(0);
+    }
+}
+
 /// A node without scripts (`SET .. PX`) does not compare leases.
 #[test]
 fn a_shorter_lease_asks_for_what_is_left_of_the_longer_one() {
