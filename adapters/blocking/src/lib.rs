@@ -59,7 +59,7 @@ impl BlockingClient {
     /// Takes a lock away from its holder, who notices this at its next renewal. Returns who has the lock afterwards.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
+    /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
     pub fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         block_on(self.0.unlock(key))
     }

@@ -148,7 +148,7 @@ impl Client {
     /// client take longer than 200 ms. Or another client gets the lock while this reads the nodes, and some of them do not answer.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
+    /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
     pub async fn unlock(&self, key: impl AsRef<[u8]>) -> Result<LockStatus, RequestError> {
         let key = owned(key);
         self.first_connections().await;
@@ -161,7 +161,7 @@ impl Client {
     /// mark of a later run.
     ///
     /// # Errors
-    /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
+    /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
     pub async fn unlock_owners(
         &self,
         key: impl AsRef<[u8]>,

@@ -322,7 +322,13 @@ impl Context {
         self.settle_release(id);
     }
 
-    /// Whether the pending releases have reached half of the limit at which they stop new locks.
+    /// Whether the client must refuse requests that would add to the pending releases.
+    pub(crate) fn has_too_many_releases(&self) -> bool {
+        let limits = self.config.limits;
+        self.releases.len() >= limits.locks.saturating_add(limits.in_flight)
+    }
+
+    /// Whether the pending releases have reached half of [that limit](Self::has_too_many_releases).
     fn has_many_releases(&self) -> bool {
         let limits = self.config.limits;
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)

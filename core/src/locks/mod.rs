@@ -156,10 +156,9 @@ impl Locks {
     ) -> Result<LockId, RequestError> {
         self.advance(now);
         self.closing.check()?;
-        let (config, limits) = (&self.cx.config, self.cx.config.limits);
-        request.check(config)?;
-        let (limit, releases) = (limits.locks, self.cx.releases.len());
-        if self.table.entries.len() >= limit || releases >= limit.saturating_add(limits.in_flight) {
+        request.check(&self.cx.config)?;
+        let limit = self.cx.config.limits.locks;
+        if self.table.entries.len() >= limit || self.cx.has_too_many_releases() {
             return Err(RequestError::TooManyLocks { limit });
         }
         if self.cx.is_releasing(&request.keys) {
@@ -303,7 +302,7 @@ impl Locks {
     /// connected nodes get such a release, and only once.
     ///
     /// # Errors
-    /// The client is closed, or no lock can have this key.
+    /// The client is closed, no lock can have this key, or too many releases are pending.
     pub fn unlock(
         &mut self,
         now: Instant,
@@ -314,6 +313,10 @@ impl Locks {
         let keys = key.into().into();
         self.closing.check()?;
         check_keys(&self.cx.config, &keys)?;
+        if self.cx.has_too_many_releases() {
+            let limit = self.cx.config.limits.locks;
+            return Err(RequestError::TooManyLocks { limit });
+        }
         let mut voters = self.cx.group(&keys, self.cx.nodes.connected).voters;
         if owner == Owner::DONE {
             voters = voters.intersection(self.cx.nodes.connected);

@@ -1845,3 +1845,20 @@ fn a_repair_has_a_deadline_and_the_release_is_repeated_behind_it() {
     run_to(&mut world, 1_502);
     assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
+
+/// A node that is down keeps each of these releases pending for more than a minute.
+#[test]
+fn unlocks_cannot_pile_up_releases_without_limit() {
+    let mut config = config(3);
+    (config.limits.locks, config.limits.in_flight) = (4, 8);
+    let mut world = World::with(&config);
+    let owner = Owner::new(config.client_id, 7);
+    world.down(2);
+    for _ in 0..12 {
+        world.set.unlock(world.now, "key", owner).unwrap();
+    }
+    assert_eq!(
+        world.set.unlock(world.now, "key", owner),
+        Err(RequestError::TooManyLocks { limit: 4 })
+    );
+}
