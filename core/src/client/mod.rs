@@ -489,12 +489,10 @@ impl CoreClient {
         if !self.outputs.is_empty() {
             return Some(self.locks.cx.now);
         }
-        let timers = [
-            self.link_timers.next(),
-            self.locks.poll_timeout(),
-            self.slots_due(),
-        ];
-        timers.into_iter().flatten().min()
+        let locks = self.locks.poll_timeout().unwrap_or(Instant::NEVER);
+        let slots = self.slots_due().unwrap_or(Instant::NEVER);
+        let first = locks.min(self.link_timers.next()).min(slots);
+        (first != Instant::NEVER).then_some(first)
     }
 
     /// Encodes the commands that the locks have queued. When the locks are closed, ends all connections.

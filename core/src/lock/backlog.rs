@@ -42,7 +42,7 @@ impl Backlog {
 
     /// Takes the first lock of a group that has capacity.
     pub(crate) fn next(&mut self, has_capacity: impl Fn(Group) -> bool) -> Option<usize> {
-        self.0.retain(|(_, queue)| queue.next().is_some());
+        self.0.retain(|(_, queue)| queue.next() != Instant::NEVER);
         let (_, queue) = self.0.iter_mut().find(|(group, _)| has_capacity(*group))?;
         queue.pop_due(Instant::NEVER)
     }

@@ -519,20 +519,16 @@ impl Locks {
             return Some(self.cx.now);
         }
         let close_by = match self.closing {
-            Closing::Sending(at) | Closing::Until(at) => {
-                Some(at).filter(|at| *at != Instant::NEVER)
-            }
-            Closing::Done | Closing::No => None,
+            Closing::Sending(at) | Closing::Until(at) => at,
+            Closing::Done | Closing::No => Instant::NEVER,
         };
-        let timers = [
-            self.cx.nodes.timers.next(),
-            self.table.entries.next_timeout(),
-            self.queues.queues.next_timeout(),
-            self.inspections.running.next_timeout(),
-            self.cx.releases.next_timeout(),
-            close_by,
-        ];
-        timers.into_iter().flatten().min()
+        let first = close_by
+            .min(self.cx.nodes.timers.next())
+            .min(self.table.entries.next_timeout())
+            .min(self.queues.queues.next_timeout())
+            .min(self.inspections.running.next_timeout())
+            .min(self.cx.releases.next_timeout());
+        (first != Instant::NEVER).then_some(first)
     }
 
     /// Sets `cx.now` and returns it. If the caller's clock goes back, `cx.now` stays until that clock catches up. If it goes back

@@ -146,8 +146,8 @@ impl<T> Slab<T> {
         self.find(id).and_then(|it| self.timers.get(it)).is_some()
     }
 
-    /// When the next timer is due.
-    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+    /// When the next timer is due, or `NEVER`.
+    pub(crate) fn next_timeout(&self) -> Instant {
         self.timers.next()
     }
 

@@ -24,9 +24,9 @@ struct HeapEntry {
 }
 
 impl Timers {
-    /// The earliest deadline.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.heap.first().map(|entry| entry.at)
+    /// The earliest deadline, or `NEVER`.
+    pub(crate) fn next(&self) -> Instant {
+        self.heap.first().map_or(Instant::NEVER, |entry| entry.at)
     }
 
     /// Sets the deadline of an index; `NEVER` clears it.
@@ -149,7 +149,8 @@ mod tests {
                     model.insert(index, at);
                 }
             }
-            assert_eq!(timers.next(), model.values().min().copied());
+            let first = model.values().min().copied();
+            assert_eq!(timers.next(), first.unwrap_or(Instant::NEVER));
             assert_eq!(timers.get(index), model.get(&index).copied());
             assert!(timers.heap.len() == model.len(), "no stale entries");
         }
