@@ -28,7 +28,7 @@ use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
 use crate::wire::key_names::COUNTERS;
 use crate::wire::replication::Replication;
-use crate::wire::reply::{array, integer, read_time};
+use crate::wire::reply::{integer, read_time};
 use crate::wire::script;
 use crate::wire::server_error::{ErrorKind, ServerError, printable};
 
@@ -156,28 +156,12 @@ impl Handshake {
         out: &mut BytesMut,
     ) -> Result<bool, SessionError> {
         let step = self.steps.pop_front().unwrap_or(HandshakeStep::Optional);
-        let info = text(reply);
+        let info = reply.as_bytes().unwrap_or_default();
         let error = reply.as_error().map(ServerError::new);
         match (step, error) {
             // such an answer says nothing about the server or the user, so the client connects again
             (_, Some(error)) if error.is_unavailable() => return Err(SessionError::Refused(error)),
-            (HandshakeStep::Hello, None) => {
-                let word = |name: &[u8]| field(reply, name).map(text);
-                let mode = word(b"mode");
-                if mode == Some(b"sentinel") {
-                    return Err(OtherServer::Sentinel.into());
-                }
-                self.identity.client_id = field(reply, b"id").and_then(integer);
-                if word(b"server") == Some(b"valkey") {
-                    self.info.note_valkey_version(word(b"version"));
-                }
-                // a replica of a cluster is a good seed, and redirects all locks
-                self.is_replica = word(b"role") == Some(b"replica") && mode != Some(b"cluster");
-                // some servers say `standalone` although they serve slots, so the client asks them
-                self.needs.cluster &= mode == Some(b"standalone");
-                // some servers accept `HELLO 3` but stay with RESP2, which has no maps
-                self.send_setup(config, matches!(reply, Value::Map(_)), out);
-            }
+            (HandshakeStep::Hello, None) => self.on_hello(reply, config, out)?,
             (HandshakeStep::Hello, Some(error)) if speaks_resp2_only(&error, config) => {
                 self.authenticate(config, out);
             }
@@ -266,6 +250,32 @@ impl Handshake {
         let Identity { client_id, run_id } = self.identity;
         self.info.can_kill &= client_id.is_some() && run_id.is_some();
         Ok(true)
+    }
+
+    /// Reads what the server says about itself, and then writes the other commands.
+    fn on_hello(
+        &mut self,
+        reply: Value<'_>,
+        config: &NodeConfig,
+        out: &mut BytesMut,
+    ) -> Result<(), OtherServer> {
+        let field = |name| reply.as_pairs()?.get(name);
+        let word = |name| field(name)?.as_bytes();
+        let mode = word("mode");
+        if mode == Some(b"sentinel") {
+            return Err(OtherServer::Sentinel);
+        }
+        self.identity.client_id = field("id").and_then(integer);
+        if word("server") == Some(b"valkey") {
+            self.info.note_valkey_version(word("version"));
+        }
+        // a replica of a cluster is a good seed, and redirects all locks
+        self.is_replica = word("role") == Some(b"replica") && mode != Some(b"cluster");
+        // some servers say `standalone` although they serve slots, so the client asks them
+        self.needs.cluster &= mode == Some(b"standalone");
+        // some servers accept `HELLO 3` but stay with RESP2, which has no maps
+        self.send_setup(config, matches!(reply, Value::Map(_)), out);
+        Ok(())
     }
 
     /// Logs in by `AUTH`, for a server without RESP3. Then does what `HELLO` would have done.
@@ -363,25 +373,4 @@ fn speaks_resp2_only(error: &ServerError, config: &NodeConfig) -> bool {
         return false;
     }
     error.lacks_command() || text.starts_with("NOPROTO") || text.starts_with("NOPERM")
-}
-
-/// A field of the reply to `HELLO`, which is a map or a flat array of names and values.
-fn field<'a>(reply: Value<'a>, name: &[u8]) -> Option<Value<'a>> {
-    let is_name =
-        |key: Value<'_>| matches!(key, Value::Bulk(text) | Value::Simple(text) if text == name);
-    if let Value::Map(mut pairs) = reply {
-        return pairs.find(|(key, _)| is_name(*key)).map(|(_, value)| value);
-    }
-    let mut items = array(reply)?;
-    items.find(|key| is_name(*key))?;
-    items.next()
-}
-
-/// The text of a reply; empty if it is no text.
-fn text(reply: Value<'_>) -> &[u8] {
-    if let Value::Bulk(text) | Value::Verbatim { text, .. } = reply {
-        text
-    } else {
-        b""
-    }
 }
