@@ -577,15 +577,13 @@ impl CoreClient {
     fn send_coalesced(&mut self) {
         self.send_raises();
         let releases = mem::take(&mut self.releases);
+        let nodes = &self.locks.cx.nodes;
+        let is_standalone = |node| !nodes.is_in_cluster(&self.config, node);
         if let [first, _, ..] = &*releases
-            && let mut options = first.to.iter().map(|node| self.locks.options(node, first))
-            && options.all(|options| options.takes_several_releases())
+            && first.to.iter().all(is_standalone)
         {
             self.scratch.clear();
-            let mut infos = first
-                .to
-                .iter()
-                .filter_map(|it| self.locks.cx.nodes.info(it));
+            let mut infos = first.to.iter().filter_map(|it| nodes.info(it));
             let may_read_info = infos.all(|it| it.cannot_read_info.is_none());
             Command::encode_releases(&releases, may_read_info, &mut self.scratch);
             self.transmit_coalesced(&releases);

@@ -295,15 +295,19 @@ impl Nodes {
         // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
         let must_be_armed = grants && config.restart_check == RestartCheck::Strict;
         let entry = self.entries.get(node.index());
-        let info = entry.and_then(|entry| entry.info.as_ref());
         NodeOptions {
             incarnation: entry
                 .filter(|_| must_be_armed)
                 .and_then(|it| it.incarnation),
             max_ttl: config.max_ttl,
             not_after,
-            in_cluster: config.cluster.is_some() || info.is_some_and(|info| info.in_cluster),
+            in_cluster: self.is_in_cluster(config, node),
         }
+    }
+
+    /// Whether the server of a node belongs to a cluster, even if the client does not use it as one.
+    pub(crate) fn is_in_cluster(&self, config: &Config, node: NodeId) -> bool {
+        config.cluster.is_some() || self.info(node).is_some_and(|info| info.in_cluster)
     }
 
     pub(crate) fn info(&self, node: NodeId) -> Option<&ServerInfo> {

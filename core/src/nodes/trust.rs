@@ -36,8 +36,7 @@ impl Nodes {
             return (NodeSet::EMPTY, false);
         };
         let is_strict = config.restart_check == RestartCheck::Strict;
-        let in_cluster = info.in_cluster || config.cluster.is_some();
-        let needs_no_script = !in_cluster
+        let needs_no_script = !self.is_in_cluster(config, node)
             && !is_strict
             && config.fairness == Fairness::Off
             && config.replication.is_none();

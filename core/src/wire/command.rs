@@ -289,8 +289,8 @@ impl Command {
         }
     }
 
-    /// Appends one call of the script for several releases. Only for nodes that [support
-    /// this](NodeOptions::takes_several_releases). The reply is 1 if all locks were released, or a code for each.
+    /// Appends one call of the script for several releases. The reply is 1 if all locks were released, or a code for each. This
+    /// does not work in clusters, which refuse a call whose keys are in different hash slots.
     ///
     /// Unless `may_read_info` is set, the script does not call `INFO`. The server would log each refusal.
     pub(crate) fn encode_releases(releases: &[Self], may_read_info: bool, out: &mut BytesMut) {
@@ -460,11 +460,6 @@ impl Command {
 }
 
 impl NodeOptions {
-    /// Whether one call may release several locks. A cluster refuses a call whose keys are in different hash slots.
-    pub(crate) fn takes_several_releases(&self) -> bool {
-        !self.in_cluster
-    }
-
     /// Appends the expected value of the armed key; empty if it does not matter.
     fn encode_armed_text(&self, out: &mut BytesMut) {
         let Some(incarnation) = &self.incarnation else {
