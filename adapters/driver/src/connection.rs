@@ -220,17 +220,11 @@ impl Transport {
 
     /// Closes the socket and empties the buffers.
     pub(crate) fn disconnect(&mut self) {
+        self.close_sockets();
         self.conn = None;
-        self.state = SocketState::Down;
-        self.moved = None;
-        self.probing = None;
-        self.renewing = None;
         self.input = BytesMut::new();
         self.output = BytesMut::new();
         self.news = TransportEvents::default();
-        self.broken = None;
-        self.read = true;
-        self.flood = Flood::default();
     }
 
     /// Allows the connection to read again, at the beginning of a poll.
@@ -394,12 +388,19 @@ impl Transport {
     }
 
     fn fail(&mut self, error: &io::Error) {
+        self.close_sockets();
+        self.news.failed = Some(error.to_string());
+    }
+
+    /// Closes the socket of the connection, and those of its probe and its address watch.
+    fn close_sockets(&mut self) {
         self.state = SocketState::Down;
         self.moved = None;
+        self.probing = None;
         self.renewing = None;
+        self.broken = None;
         self.read = true;
         self.flood = Flood::default();
-        self.news.failed = Some(error.to_string());
     }
 }
 
@@ -627,6 +628,17 @@ mod tests {
         // the node pauses for longer than it sends
         let pausing = |_: &mut Transport, now: &mut Instant| *now += Duration::from_millis(3);
         assert_eq!(chunks_until_left(pausing), 1_000);
+    }
+
+    #[test]
+    fn a_probe_ends_with_its_connection() {
+        let mut connection = connection(Script {
+            reads: [Ok(&b""[..])].into(),
+            ..Script::default()
+        });
+        connection.probing = Some(Box::pin(core::future::pending()));
+        assert!(receive(&mut connection).failed.is_some());
+        assert!(connection.probing.is_none(), "its socket is still open");
     }
 
     #[test]
