@@ -141,7 +141,7 @@ pub(crate) fn embedded(count: u8, replicas: u8) -> Result<(NodeGroup, Vec<Server
 }
 
 /// The password and the TLS settings of the command line.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Secrets {
     pub(crate) password: Option<PasswordFile>,
     pub(crate) tls: Tls,

@@ -47,7 +47,11 @@ const SILENT_SEED: Duration = Duration::from_millis(100);
 /// Returns an error only if there is no [`Report`] yet to print it.
 pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     // Read the files before we catch signals. A file may be a pipe that blocks, and Ctrl-C must still end `quorlock` then.
-    let secrets = Secrets::read(&args.nodes);
+    let secrets = match args.embedded {
+        // the environment may have secrets, but they are for real servers
+        Some(_) => Ok(Secrets::default()),
+        None => Secrets::read(&args.nodes),
+    };
     let signals =
         Signals::start().map_err(|error| Failed::system("signals can't be caught", error))?;
     let report = keep_from_new_threads(|| Report::start(std::io::stderr(), args.json, args.quiet))

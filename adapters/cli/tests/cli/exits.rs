@@ -323,6 +323,25 @@ fn embedded_nodes_need_no_server() {
 }
 
 #[test]
+fn embedded_nodes_ignore_the_secrets_of_real_servers() {
+    let _turn = turn::take();
+    let marks = Marks::new();
+    let (password, gone) = (marks.path("password"), marks.path("gone"));
+    std::fs::write(&password, "secret").unwrap();
+    for (name, value) in [
+        ("QUORLOCK_USER", "alice".as_ref()),
+        ("QUORLOCK_PASSWORD_FILE", gone.as_os_str()),
+        ("QUORLOCK_CA_FILE", gone.as_os_str()),
+    ] {
+        let mut command = run_on(&[], &["--embedded", "1", "key", "true"]);
+        command.env("QUORLOCK_PASSWORD_FILE", &password);
+        command.env(name, value);
+        let ran = outcome(command);
+        assert_eq!(ran.code(), 0, "{name}: {}", ran.stderr);
+    }
+}
+
+#[test]
 fn the_default_lease_is_not_longer_than_max_ttl() {
     let _turn = turn::take();
     let ran = outcome(run_on(
