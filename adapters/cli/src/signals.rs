@@ -100,12 +100,8 @@ pub(crate) fn let_signals_end_first_process() {
 ///
 /// `quorlock` starts the keeper in this way. Otherwise Ctrl-Z could stop the keeper before `exec`. `quorlock` would wait for it
 /// without stopping, and the shell would wait for `quorlock`.
-pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let named: SigSet = Named::iterator().collect();
-    let before = named.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let result = work();
-    before.thread_set_mask()?;
-    result
+pub(crate) fn blocked_during<T>(work: impl FnOnce() -> T) -> T {
+    with_blocked(Named::iterator().collect(), work)
 }
 
 /// Runs `work`, which may start threads. These threads inherit a mask that blocks the signals of [`Signals`].
@@ -113,10 +109,12 @@ pub(crate) fn blocked_during<T>(work: impl FnOnce() -> io::Result<T>) -> io::Res
 /// So only the main thread takes a signal, and the handler has run before that thread goes on. Another thread could take a signal
 /// and then have to wait for a processor, while the main thread finds no signal and starts the command.
 pub(crate) fn keep_from_new_threads<T>(work: impl FnOnce() -> T) -> T {
+    with_blocked(caught().collect(), work)
+}
+
+fn with_blocked<T>(signals: SigSet, work: impl FnOnce() -> T) -> T {
     // setting a mask fails only if the arguments are not valid
-    let before = caught()
-        .collect::<SigSet>()
-        .thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let before = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK);
     let result = work();
     let _ = before.and_then(|it| it.thread_set_mask());
     result
