@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 #[cfg(target_os = "linux")]
 use std::os::fd::{AsFd, OwnedFd};
+use std::time::Instant;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -33,6 +34,11 @@ impl Moment {
     pub(crate) fn now() -> Self {
         // this clock shows no negative times
         Self(clock_gettime(CLOCK).try_into().unwrap_or(Duration::ZERO))
+    }
+
+    /// Converts `instant`, if `self` is now. An instant in the past counts as now.
+    pub(crate) fn at(self, instant: Instant) -> Self {
+        self.after(instant.saturating_duration_since(Instant::now()))
     }
 
     pub(crate) const fn after(self, span: Duration) -> Self {

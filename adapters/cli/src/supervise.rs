@@ -186,8 +186,7 @@ impl Supervisor {
                 part = &mut until_lost, if lost.is_none() => {
                     let until = part.told.valid_until.min(guard.valid_until());
                     let now = Moment::now();
-                    let left = until.saturating_duration_since(Instant::now());
-                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.after(left)))).await;
+                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
                     lost = Some(part);
                 }
                 () = tokio::time::sleep(rule.refresh()) => {}
@@ -269,11 +268,7 @@ async fn kill_if_late(
     let mut lost_at = None;
     loop {
         let now = Moment::now();
-        let until = now.after(
-            guard
-                .valid_until()
-                .saturating_duration_since(Instant::now()),
-        );
+        let until = now.at(guard.valid_until());
         lost_at = lost_at.or((!guard.is_held()).then_some(now));
         let due = lost_at.map_or(rule.held(until), |at| rule.lost(at, until));
         let left = due.kill.after(KEEPER_IS_LATE).since(now);
