@@ -132,9 +132,7 @@ impl Guard {
         let Outcome::Released(released, at) =
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
-            // the client's task has ended and reports nothing any more; a node may have renewed the lease just before that
-            let until = client.runtime.now() + client.config.drift.longest(client.config.max_ttl);
-            return Release::unknown(until, closed, client.names());
+            return self.release_without_task(closed);
         };
         self.is_released = true;
         client.relay.wake_all();
@@ -153,6 +151,33 @@ impl Guard {
             report: released.report,
             names,
             is_cluster: client.is_cluster(),
+        }
+    }
+
+    /// The result if the client's task has ended, so that no node's answer is known.
+    fn release_without_task(&self, closed: Option<Lost>) -> Release {
+        let client = &self.handle.state;
+        let (now, names) = (client.now(), client.names());
+        let has_lost =
+            |it: &LockProgress| it.valid_until <= now || it.ended.is_some_and(LostCause::is_loss);
+        let verdict = if self.state.read(has_lost) {
+            Verdict::ExpiredEarlier
+        } else {
+            // a node may have renewed the lease just before the task ended
+            let until = client.runtime.now() + client.config.drift.longest(client.config.max_ttl);
+            Verdict::Unverified { until }
+        };
+        let report = ReleaseReport {
+            unknown: NodeSet::first(names.len()),
+            ..ReleaseReport::default()
+        };
+        Release {
+            verdict,
+            lost: self.loss_in(report, now).or(closed),
+            errors: Vec::new(),
+            report,
+            names,
+            is_cluster: false,
         }
     }
 
@@ -463,21 +488,6 @@ pub struct Release {
 }
 
 impl Release {
-    /// The result if the client's task has ended and can't report one.
-    fn unknown(until: Instant, lost: Option<Lost>, names: AllNames) -> Self {
-        Self {
-            verdict: Verdict::Unverified { until },
-            lost,
-            errors: Vec::new(),
-            report: ReleaseReport {
-                unknown: NodeSet::first(names.len()),
-                ..ReleaseReport::default()
-            },
-            names,
-            is_cluster: false,
-        }
-    }
-
     /// The answer of each node, in the order of the configuration. In a cluster, only that of the node that has the key. If the
     /// client's task has ended without a result, all nodes are listed as unknown.
     pub fn nodes(&self) -> impl Iterator<Item = (&str, NodeVerdict)> {

@@ -845,6 +845,27 @@ fn a_release_without_a_task_names_a_time_at_which_the_keys_are_gone() {
     assert_eq!(world.look(0, &"a".into()), None);
 }
 
+#[test]
+fn a_release_without_a_task_still_reports_a_loss() {
+    for is_deleted in [true, false] {
+        let world = Hosts::new(1, 0);
+        let client = world.builder().build().unwrap();
+        let guard = world.run(client.lock("a").acquire()).unwrap();
+        if is_deleted {
+            world.delete(0, "a");
+            pass(&world, guard.ttl() / 2);
+        }
+        world.drop_task();
+        if !is_deleted {
+            pass(&world, guard.ttl());
+        }
+        let release = world.run(guard.release());
+        assert_eq!(release.verdict, Verdict::ExpiredEarlier, "{is_deleted}");
+        let cause = is_deleted.then_some(LostCause::KeyMissing);
+        assert_eq!(release.lost.map(|it| it.cause), cause);
+    }
+}
+
 fn client_for_each_node(world: &Hosts) -> [Client; 2] {
     let builder = |node| world.empty_builder().nodes([node]).unwrap();
     ["127.0.0.1:1", "127.0.0.1:2"].map(|node| builder(node).build().unwrap())
