@@ -356,3 +356,27 @@ fn a_busy_part_and_a_slow_one_are_granted_together() {
         );
     }
 }
+
+/// The parts are free, and each answer takes 5 ms.
+#[test]
+fn a_patience_of_zero_grows_until_the_answers_are_in_time() {
+    let mut locks = AllOrNothing::new(at(0), 2, Wait::Forever, Duration::ZERO, 1);
+    let mut answers = [None; 2];
+    for millis in 0..1_000 {
+        for (part, answer) in answers.iter_mut().enumerate() {
+            if answer.take_if(|due| *due <= millis).is_some() {
+                locks.handle_granted(at(millis), part);
+            }
+        }
+        locks.handle_timeout(at(millis));
+        for step in orders(&mut locks) {
+            match step {
+                PartStep::Ask { part, .. } => answers[part] = Some(millis + 5),
+                PartStep::GiveBack { part } => answers[part] = None,
+                PartStep::Acquired => return,
+                PartStep::Failed { .. } => panic!("it has no deadline"),
+            }
+        }
+    }
+    panic!("the parts were never acquired");
+}
