@@ -92,9 +92,10 @@ pub enum AcquireError {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// The lock was granted, but its validity ended before the waiting task ran.
+    /// The lock was granted, but its validity ended before the waiting task ran. In a lock of several parts, a part may also be
+    /// lost while the others are not granted yet.
     #[error(
-        "lock {keys}: granted, but the lease ended before your task ran: its thread was busy or paused"
+        "lock {keys}: granted, but lost before your task got it: its thread was busy or paused, or another part of the lock was slow"
     )]
     Expired {
         /// The keys of the lock.

@@ -168,6 +168,8 @@ impl Job {
     /// must take less than half of it. The mark lasts for half of the interval from the request for the lock, and for at least an
     /// eighth of the interval from the end of the work. A host skips the run if its first try for the lock takes almost half of
     /// the interval. That includes the time to connect, and to wait for replicas.
+    ///
+    /// The limit is 99 days, because a mark lasts at most [`Ttl::MAX`].
     pub fn every(mut self, interval: Duration) -> Self {
         (self.done_for, self.is_scheduled) = (interval / 2, true);
         self
