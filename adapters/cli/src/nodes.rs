@@ -1,6 +1,7 @@
 //! Finds the nodes for each key, from `--node`, `--shard`, their environment variables, or `--embedded`.
 
 use core::fmt::Display;
+use core::mem::ManuallyDrop;
 use core::str::FromStr;
 use std::collections::BTreeSet;
 use std::env::{self, VarError};
@@ -119,25 +120,23 @@ impl NodeGroup {
     }
 }
 
-/// Starts `count` nodes on free loopback ports. Each claims to have `replicas`. They stop when they are dropped.
+/// Starts `count` nodes on free loopback ports. Each claims to have `replicas`. They run until the process ends.
 ///
 /// # Errors
 /// The system has no thread or port left.
-pub(crate) fn embedded(count: u8, replicas: u8) -> Result<(NodeGroup, Vec<Server>), Failed> {
+pub(crate) fn embedded(count: u8, replicas: u8) -> Result<NodeGroup, Failed> {
     let start = |_| {
         let config = ServerConfig {
             replicas,
             ..ServerConfig::default()
         };
-        Server::start(config, "127.0.0.1:0")
+        // never stop a node: if no file descriptor is left, that takes a second for each
+        let server = ManuallyDrop::new(Server::start(config, "127.0.0.1:0")?);
+        Ok(format!("redis://{}", server.address()))
     };
-    let servers: Vec<Server> = (0..count)
-        .map(start)
-        .collect::<Result<_, _>>()
-        .map_err(|error| Failed::system("an embedded node can't be started", error))?;
-    let url = |server: &Server| format!("redis://{}", server.address());
-    let urls = servers.iter().map(url).collect();
-    Ok((NodeGroup::only(urls), servers))
+    let urls: io::Result<_> = (0..count).map(start).collect();
+    urls.map(NodeGroup::only)
+        .map_err(|error| Failed::system("an embedded node can't be started", error))
 }
 
 /// The password and the TLS settings of the command line.

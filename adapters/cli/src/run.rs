@@ -107,15 +107,14 @@ fn start(
         Some(permits) => Keys::new(permit_keys(keys.first(), permits)).map_err(Failed::usage)?,
         None => keys.clone(),
     };
-    // dropping the embedded servers would stop them
-    let (groups, _servers) = match args.embedded {
+    let groups = match args.embedded {
         Some(count) => {
             let replicas = args.votes.replicas.replicas.unwrap_or(0);
-            let (group, servers) = keep_from_new_threads(|| nodes::embedded(count, replicas))?;
+            let group = keep_from_new_threads(|| nodes::embedded(count, replicas))?;
             let keys = locked.iter().cloned().collect();
-            (vec![NodeGroup { keys, ..group }], servers)
+            vec![NodeGroup { keys, ..group }]
         }
-        None => (NodeGroup::of_keys(&args.nodes, &locked)?, Vec::new()),
+        None => NodeGroup::of_keys(&args.nodes, &locked)?,
     };
     block_on(session(args, secrets, &keys, groups, signals, report))
 }

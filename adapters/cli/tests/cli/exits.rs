@@ -341,6 +341,20 @@ fn embedded_nodes_ignore_the_secrets_of_real_servers() {
     }
 }
 
+/// To stop a node takes a second if no file descriptor is left.
+#[test]
+fn too_many_embedded_nodes_fail_at_once() {
+    let _turn = turn::take();
+    let quorlock = run_on(&[], &["--embedded", "64", "key", "true"]);
+    // with an odd number of free descriptors, one may be left to stop the nodes
+    for limit in [64, 65] {
+        let script = format!("ulimit -n {limit}; exec \"$@\"");
+        let ran = outcome(through(&["sh", "-c", &script, "sh"], &quorlock));
+        assert_eq!(ran.code(), 71, "{}", ran.stderr);
+        assert!(ran.took.as_secs() < 10, "{:?}", ran.took);
+    }
+}
+
 #[test]
 fn the_default_lease_is_not_longer_than_max_ttl() {
     let _turn = turn::take();
