@@ -44,6 +44,12 @@ const SEEDS: Duration = Duration::from_secs(1);
 /// About how long a silent seed delays that request if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
+/// The most bytes that Linux accepts as the value of `QUORLOCK_TOKENS`.
+const LONGEST_VARIABLE: usize = 128 * 1024 - "QUORLOCK_TOKENS=".len();
+
+/// The most bytes that follow a key in `QUORLOCK_TOKENS`: `=`, a token of 16 digits, and the end of the line.
+const TOKEN_LINE: usize = 18;
+
 /// Returns an error only if there is no [`Report`] yet to print it.
 pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     // Read the files before we catch signals. A file may be a pipe that blocks, and Ctrl-C must still end `quorlock` then.
@@ -91,6 +97,11 @@ fn start(
     if keys.are_several() && keys.iter().any(|key| key.contains(&b'\n')) {
         return Err(Failed::usage(
             "one of several keys has a line break: remove it, because QUORLOCK_KEYS has a line for each key",
+        ));
+    }
+    if keys.iter().map(|key| key.len() + TOKEN_LINE).sum::<usize>() > LONGEST_VARIABLE {
+        return Err(Failed::usage(
+            "the keys are too long for the variable QUORLOCK_TOKENS, which holds 128 KiB: use fewer or shorter keys",
         ));
     }
     // a file from Windows has a byte order mark and carriage returns, and text from a web page has other kinds of spaces

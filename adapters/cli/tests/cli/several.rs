@@ -158,6 +158,20 @@ fn the_options_of_the_command_stay_with_the_command() {
     }
 }
 
+/// Linux would refuse to start the command, because a variable has more than 128 KiB.
+#[test]
+fn the_keys_must_fit_into_one_variable() {
+    let _turn = turn::take();
+    for (length, code) in [(2_000, 0), (2_100, 64)] {
+        let mut command = quorlock();
+        command.args(["run", "--embedded=1"]);
+        command.args((0..64).map(|key| format!("--key={key:0length$}")));
+        command.arg("true");
+        let ran = outcome(command);
+        assert_eq!(ran.code(), code, "{length}: {:.200}", ran.stderr);
+    }
+}
+
 /// A script would read the line `b=9` in `QUORLOCK_TOKENS`, for a key that is not locked.
 #[test]
 fn one_of_several_keys_must_not_have_a_line_break() {
