@@ -175,7 +175,7 @@ impl Observer {
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(SLOTS_UNKNOWN);
         } else if has_timed_out && voting.count() < client.votes_needed() {
-            complain("some nodes have not answered: if they are far away, give a longer --wait");
+            complain("too few nodes are ready: if they are far away, give a longer --wait");
         }
         Ok(())
     }

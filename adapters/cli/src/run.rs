@@ -349,8 +349,8 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
     if let Some(key) = held.find(|held| keys.iter().any(|key| key == held)) {
         let key = Keys::from(Bytes::copy_from_slice(key));
         let text = format!(
-            "this command was started by the `quorlock run` that holds {key}, and now waits for itself; leave out the inner \
-             `quorlock run`, or give it another key"
+            "this command was started by a `quorlock run` that holds {key}. If both use the same nodes, it now waits for \
+             itself: leave out the inner `quorlock run`, or give it another key"
         );
         report.say(&report::warning(&text, true));
     }
