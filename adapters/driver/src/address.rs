@@ -3,7 +3,6 @@
 use core::fmt;
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
-use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
@@ -87,56 +86,36 @@ pub(crate) async fn connect(
     on_step("the name server did not answer in time");
     let mut addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
     on_step(TOO_LONG);
-    if let count @ 1.. = lookups.failures_of(address) {
+    let failures = lookups.counter(address);
+    if let Some(count @ 1..) = failures.map(|it| it.load(Ordering::Relaxed)) {
         // sorted, because the name server may rotate them too
         addresses.sort_unstable();
         let first = count % addresses.len().max(1);
         addresses.rotate_left(first);
     }
     let stream = race(&**runtime, addresses).await?;
-    let failure = PendingFailure(lookups.counter(address).cloned());
-    let stream = match tls {
+    match tls {
         #[cfg(feature = "tls-no-provider")]
-        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
+        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await,
         #[cfg(not(feature = "tls-no-provider"))]
         Some(tls) => match *tls {},
-        None => stream,
-    };
-    if failure.0.is_none() {
-        return Ok(stream);
+        None => Ok(stream),
     }
-    Ok(Box::new(CountedStream { stream, failure }))
 }
 
-/// Counts a failure when it is dropped, unless it is `None` by then.
-struct PendingFailure(Option<Arc<AtomicUsize>>);
+/// One use of a name whose addresses [rotate](Lookups::rotating). If it `has_failed` when it is dropped, the next connection begins
+/// with the next address.
+#[derive(Default)]
+pub(crate) struct Rotation {
+    failures: Option<Arc<AtomicUsize>>,
+    pub(crate) has_failed: bool,
+}
 
-impl Drop for PendingFailure {
+impl Drop for Rotation {
     fn drop(&mut self) {
-        if let Some(failures) = &self.0 {
-            failures.fetch_add(1, Ordering::Relaxed);
+        if let Some(failures) = &self.failures {
+            failures.fetch_add(self.has_failed.into(), Ordering::Relaxed);
         }
-    }
-}
-
-/// A stream that counts as a failure if it ends before the server has sent anything. The TLS handshake does not count as an
-/// answer, because a proxy may complete it for a server that is gone.
-struct CountedStream {
-    stream: Box<dyn Stream>,
-    failure: PendingFailure,
-}
-
-impl Stream for CountedStream {
-    fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let read = self.stream.poll_read(cx, buffer);
-        if matches!(read, Poll::Ready(Ok(1..))) {
-            self.failure.0 = None;
-        }
-        read
-    }
-
-    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.stream.poll_write(cx, bytes)
     }
 }
 
@@ -175,16 +154,12 @@ impl Lookups {
         Some(failures)
     }
 
-    /// How many connections to this name have failed; 0 unless its addresses rotate.
-    pub(crate) fn failures_of(&self, name: &Address) -> usize {
-        self.counter(name)
-            .map_or(0, |it| it.load(Ordering::Relaxed))
-    }
-
-    /// Counts a failed attempt, unless its stream has counted it already. `before` is the count at the start of the attempt.
-    pub(crate) fn note_failure(&self, name: &Address, before: usize) {
-        if let Some(failures) = self.counter(name) {
-            failures.fetch_max(before.saturating_add(1), Ordering::Relaxed);
+    /// Call this before a connection to this name. The result does nothing unless the addresses of the name rotate.
+    pub(crate) fn rotation(&self, name: &Address, has_failed: bool) -> Rotation {
+        let failures = self.counter(name).cloned();
+        Rotation {
+            failures,
+            has_failed,
         }
     }
 

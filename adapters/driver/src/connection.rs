@@ -14,7 +14,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Backoff, Conn, Credentials, Output};
 
-use crate::address::Lookups;
+use crate::address::{Lookups, Rotation};
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::target::{Moved, NewestPrimary, Target};
@@ -53,8 +53,9 @@ pub(crate) struct Transport {
     target: Target,
     newest: NewestPrimary,
     lookups: Lookups,
-    /// How many connections to the name of the node had failed before the present one; see [`Lookups::rotating`].
-    failures_before: usize,
+    /// The connection counts as failed until the server sends something. The TLS handshake is no answer, because a proxy may
+    /// complete it for a server that is gone.
+    rotation: Rotation,
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
@@ -128,7 +129,7 @@ impl Transport {
             target,
             newest: NewestPrimary::default(),
             lookups,
-            failures_before: 0,
+            rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
             probing: None,
@@ -160,7 +161,7 @@ impl Transport {
     ) {
         self.disconnect();
         if let Target::Fixed(name) = &self.target {
-            self.failures_before = self.lookups.failures_of(name);
+            self.rotation = self.lookups.rotation(name, true);
         }
         self.conn = Some(conn);
         self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
@@ -212,16 +213,15 @@ impl Transport {
     /// The core ends the connection, for example because the server is full. In a cluster, the next one begins with the next
     /// address of the name.
     pub(crate) fn give_up(&mut self) {
+        self.rotation.has_failed = true;
         self.disconnect();
-        if let Target::Fixed(name) = &self.target {
-            self.lookups.note_failure(name, self.failures_before);
-        }
     }
 
     /// Closes the socket and empties the buffers.
     pub(crate) fn disconnect(&mut self) {
         self.close_sockets();
         self.conn = None;
+        self.rotation = Rotation::default();
         self.input = BytesMut::new();
         self.output = BytesMut::new();
         self.news = TransportEvents::default();
@@ -319,6 +319,7 @@ impl Transport {
                     self.fail(&why);
                 }
                 Poll::Ready(Ok(len)) => {
+                    self.rotation.has_failed = false;
                     self.taken += len;
                     self.flood.received(len, now);
                     self.read = self.rests();

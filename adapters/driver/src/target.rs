@@ -20,7 +20,7 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, Lookups, OnStep, connect};
+use crate::address::{Address, Lookups, OnStep, Rotation, connect};
 use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -456,8 +456,8 @@ struct SentinelConnection {
 impl SentinelListener {
     /// The next primary that the sentinel names, in a message or in an answer.
     async fn next(&mut self) -> io::Result<NamedPrimary> {
-        let failures = self.lookups.failures_of(&self.address);
-        let named = self.hear_or_ask().await;
+        let mut rotation = self.lookups.rotation(&self.address, false);
+        let named = self.hear_or_ask(&mut rotation).await;
         let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
         let checked = match named {
             Ok(named) => self
@@ -466,12 +466,13 @@ impl SentinelListener {
                 .map_err(|it| io::Error::other(LowerEpoch(explain(it)))),
             Err(error) => Err(io::Error::other(explain(error))),
         };
-        checked.inspect_err(|_| self.lookups.note_failure(&self.address, failures))
+        rotation.has_failed = checked.is_err();
+        checked
     }
 
     /// Returns a message about a failover at once, because a new connection may fail. After such a message or a long silence, asks
     /// on a new connection, to learn the exact epoch.
-    async fn hear_or_ask(&mut self) -> io::Result<NamedPrimary> {
+    async fn hear_or_ask(&mut self, rotation: &mut Rotation) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
             match connection.message(&*runtime).await {
@@ -488,6 +489,8 @@ impl SentinelListener {
             runtime.timer(self.asks_at).await;
         }
         self.asks_at = runtime.now() + PAUSE;
+        // the client may drop this future before a frozen sentinel times out
+        rotation.has_failed = true;
         within(&*runtime, PATIENCE, self.ask()).await.flatten()
     }
 
