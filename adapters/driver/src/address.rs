@@ -74,13 +74,13 @@ pub(crate) async fn connect(
     lookups: &Lookups,
     address: &Address,
     on_step: OnStep<'_>,
-) -> io::Result<Box<dyn Stream>> {
+) -> io::Result<(Box<dyn Stream>, Rotation)> {
     const TOO_LONG: &str = "it took too long to connect";
     let (host, port, tls) = match address {
         Address::Tcp { host, port, tls } => (host, *port, tls),
         Address::Unix(path) => {
             on_step(TOO_LONG);
-            return runtime.connect_unix(path).await;
+            return Ok((runtime.connect_unix(path).await?, Rotation::default()));
         }
     };
     on_step("the name server did not answer in time");
@@ -94,17 +94,22 @@ pub(crate) async fn connect(
         addresses.rotate_left(first);
     }
     let stream = race(&**runtime, addresses).await?;
-    match tls {
+    let rotation = Rotation {
+        failures: failures.cloned(),
+        has_failed: true,
+    };
+    let stream = match tls {
         #[cfg(feature = "tls-no-provider")]
-        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await,
+        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
         #[cfg(not(feature = "tls-no-provider"))]
         Some(tls) => match *tls {},
-        None => Ok(stream),
-    }
+        None => stream,
+    };
+    Ok((stream, rotation))
 }
 
-/// One use of a name whose addresses [rotate](Lookups::rotating). If it `has_failed` when it is dropped, the next connection begins
-/// with the next address.
+/// Comes with each connection. If `has_failed` is still set when this is dropped, the next connection begins with the next address
+/// of the name. This does nothing unless the addresses of the name [rotate](Lookups::rotating).
 #[derive(Default)]
 pub(crate) struct Rotation {
     failures: Option<Arc<AtomicUsize>>,
@@ -138,7 +143,7 @@ struct Lookup {
 
 impl Lookups {
     /// Each of these names may stand for several servers, and any of them will do. A frozen server still accepts connections. So
-    /// after a connection without an answer, the next attempt begins with the next address of the name.
+    /// after a failed connection, the next attempt begins with the next address of the name.
     pub(crate) fn rotating(names: &[Address]) -> Self {
         Self {
             open: Arc::default(),
@@ -152,15 +157,6 @@ impl Lookups {
     fn counter(&self, name: &Address) -> Option<&Arc<AtomicUsize>> {
         let (_, failures) = self.failures.iter().find(|(it, _)| it == name)?;
         Some(failures)
-    }
-
-    /// Call this before a connection to this name. The result does nothing unless the addresses of the name rotate.
-    pub(crate) fn rotation(&self, name: &Address, has_failed: bool) -> Rotation {
-        let failures = self.counter(name).cloned();
-        Rotation {
-            failures,
-            has_failed,
-        }
     }
 
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.

@@ -44,8 +44,8 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// No timer is set further ahead than this.
 const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
 
-/// A new connection: its socket, a watch on the address of the node, and its credentials if there is a [`Provider`].
-type Connected = (Box<dyn Stream>, Option<Moved>, Option<Login>);
+/// A new connection: its socket, its rotation, a watch on the address of the node, and its credentials if there is a [`Provider`].
+type Connected = (Box<dyn Stream>, Rotation, Option<Moved>, Option<Login>);
 
 pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
@@ -160,9 +160,6 @@ impl Transport {
         provider: Option<&Provider>,
     ) {
         self.disconnect();
-        if let Target::Fixed(name) = &self.target {
-            self.rotation = self.lookups.rotation(name, true);
-        }
         self.conn = Some(conn);
         self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();
@@ -181,8 +178,8 @@ impl Transport {
                 None => None,
             };
             let connecting = target.connect_watched(&runtime, &newest, &lookups, &on_step);
-            let (stream, moved) = connecting.await?;
-            Ok((stream, moved, login))
+            let (stream, rotation, moved) = connecting.await?;
+            Ok((stream, rotation, moved, login))
         });
         self.state = SocketState::Connecting {
             attempt,
@@ -253,7 +250,8 @@ impl Transport {
         {
             match attempt.as_mut().poll(cx) {
                 Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
-                Poll::Ready(Ok((stream, moved, login))) => {
+                Poll::Ready(Ok((stream, rotation, moved, login))) => {
+                    self.rotation = rotation;
                     self.state = SocketState::Up(stream);
                     if let Some(login) = login {
                         self.log_in(login);

@@ -6,6 +6,7 @@
 use core::cmp::{Ordering, Reverse};
 use core::fmt;
 use core::future::{pending, poll_fn};
+use core::mem;
 use core::pin::pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
@@ -111,9 +112,12 @@ impl Target {
         newest: &NewestPrimary,
         lookups: &Lookups,
         on_step: OnStep<'_>,
-    ) -> io::Result<(Box<dyn Stream>, Option<Moved>)> {
+    ) -> io::Result<(Box<dyn Stream>, Rotation, Option<Moved>)> {
         let sentinels = match self {
-            Self::Fixed(at) => return Ok((connect(runtime, lookups, at, on_step).await?, None)),
+            Self::Fixed(at) => {
+                let (stream, rotation) = connect(runtime, lookups, at, on_step).await?;
+                return Ok((stream, rotation, None));
+            }
             Self::Watched(sentinels) => sentinels,
         };
         on_step("too few sentinels have answered in time");
@@ -132,9 +136,10 @@ impl Target {
             Either::Left((connected, _)) => connected,
             Either::Right((moved, _)) => return Err(moved),
         };
-        let stream = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
+        let (stream, rotation) =
+            connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
         let moved = Box::pin(async move { watch.moved().await });
-        Ok((stream, Some((primary, moved))))
+        Ok((stream, rotation, Some((primary, moved))))
     }
 }
 
@@ -272,6 +277,7 @@ impl Sentinels {
                 lookups: lookups.clone(),
                 address: address.clone(),
                 connection: None,
+                rotation: Rotation::default(),
                 asks_at: runtime.now(),
             };
             let next = move |mut listener: SentinelListener| async move {
@@ -443,6 +449,8 @@ struct SentinelListener {
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
+    /// Set while the listener waits for an answer. So a frozen sentinel counts as failed even if the listener is dropped first.
+    rotation: Rotation,
     /// When the listener may open its next connection.
     asks_at: Instant,
 }
@@ -456,8 +464,7 @@ struct SentinelConnection {
 impl SentinelListener {
     /// The next primary that the sentinel names, in a message or in an answer.
     async fn next(&mut self) -> io::Result<NamedPrimary> {
-        let mut rotation = self.lookups.rotation(&self.address, false);
-        let named = self.hear_or_ask(&mut rotation).await;
+        let named = self.hear_or_ask().await;
         let explain = |error: io::Error| format!("sentinel {}: {error}", self.address);
         let checked = match named {
             Ok(named) => self
@@ -466,13 +473,13 @@ impl SentinelListener {
                 .map_err(|it| io::Error::other(LowerEpoch(explain(it)))),
             Err(error) => Err(io::Error::other(explain(error))),
         };
-        rotation.has_failed = checked.is_err();
+        mem::take(&mut self.rotation).has_failed = checked.is_err();
         checked
     }
 
     /// Returns a message about a failover at once, because a new connection may fail. After such a message or a long silence, asks
     /// on a new connection, to learn the exact epoch.
-    async fn hear_or_ask(&mut self, rotation: &mut Rotation) -> io::Result<NamedPrimary> {
+    async fn hear_or_ask(&mut self) -> io::Result<NamedPrimary> {
         let runtime = Arc::clone(&self.runtime);
         if let Some((mut connection, former)) = self.connection.take() {
             match connection.message(&*runtime).await {
@@ -489,8 +496,6 @@ impl SentinelListener {
             runtime.timer(self.asks_at).await;
         }
         self.asks_at = runtime.now() + PAUSE;
-        // the client may drop this future before a frozen sentinel times out
-        rotation.has_failed = true;
         within(&*runtime, PATIENCE, self.ask()).await.flatten()
     }
 
@@ -499,12 +504,14 @@ impl SentinelListener {
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
-        let mut stream = match connect(&self.runtime, &self.lookups, &self.address, &|_| ()).await {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
-                return Err(self.explain(&sentinel, error));
-            }
-            connected => connected?,
-        };
+        let (mut stream, rotation) =
+            match connect(&self.runtime, &self.lookups, &self.address, &|_| ()).await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                    return Err(self.explain(&sentinel, error));
+                }
+                connected => connected?,
+            };
+        self.rotation = rotation;
         let mut output = BytesMut::new();
         sentinel.encode(&mut output);
         // if the sentinel has hung up, the read fails too, and it may find the reason first
