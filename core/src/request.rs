@@ -220,7 +220,8 @@ pub enum RequestError {
     },
     /// The client already has as many locks as [`Limits::locks`](crate::Limits::locks) allows, or too many releases are pending.
     #[error(
-        "this client has reached its limit of {limit} locks: release some, or raise `limits.locks`"
+        "this client has reached its limit of {limit} locks, or has too many pending releases: release locks, look for nodes \
+         that are down, or raise `limits.locks`"
     )]
     TooManyLocks {
         /// The limit.

@@ -256,7 +256,7 @@ pub struct BlockingJob(quorlock_tokio::Job);
 
 impl BlockingJob {
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
-    /// must take less than half of it. The limit is 99 days.
+    /// must take less than half of it. The interval can be at most 99 days.
     pub fn every(self, interval: Duration) -> Self {
         Self(self.0.every(interval))
     }

@@ -555,7 +555,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct RunArgs {
     /// Start N lock nodes inside this process, to try things out.
     ///
-    /// Other processes do not see the lock. These nodes have no password and no TLS, so quorlock ignores such settings.
+    /// Other processes do not see the lock. These nodes need no password and no certificates, so quorlock does not read such files.
     #[arg(long, value_name = "N", conflicts_with_all = ["cluster", "nodes", "replica_fsync", "shards"],
         value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) embedded: Option<u8>,

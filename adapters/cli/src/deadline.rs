@@ -36,7 +36,7 @@ impl Moment {
         Self(clock_gettime(CLOCK).try_into().unwrap_or(Duration::ZERO))
     }
 
-    /// Converts `instant`, if `self` is now. An instant in the past counts as now.
+    /// The moment of `instant`. `self` must be the present moment. An instant in the past counts as now.
     pub(crate) fn at(self, instant: Instant) -> Self {
         self.after(instant.saturating_duration_since(Instant::now()))
     }

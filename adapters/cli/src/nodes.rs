@@ -130,7 +130,7 @@ pub(crate) fn embedded(count: u8, replicas: u8) -> Result<NodeGroup, Failed> {
             replicas,
             ..ServerConfig::default()
         };
-        // never stop a node: if no file descriptor is left, that takes a second for each
+        // never stop the nodes: without a free file descriptor, each takes a second to stop
         let server = ManuallyDrop::new(Server::start(config, "127.0.0.1:0")?);
         Ok(format!("redis://{}", server.address()))
     };

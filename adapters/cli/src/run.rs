@@ -44,7 +44,7 @@ const SEEDS: Duration = Duration::from_secs(1);
 /// About how long a silent seed delays that request if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
-/// The most bytes that Linux accepts as the value of `QUORLOCK_TOKENS`.
+/// The most bytes that Linux accepts as the value of `QUORLOCK_TOKENS`, including the final NUL.
 const LONGEST_VARIABLE: usize = 128 * 1024 - "QUORLOCK_TOKENS=".len();
 
 /// The most bytes that follow a key in `QUORLOCK_TOKENS`: `=`, a token of 16 digits, and the end of the line.
@@ -101,7 +101,7 @@ fn start(
     }
     if keys.iter().map(|key| key.len() + TOKEN_LINE).sum::<usize>() > LONGEST_VARIABLE {
         return Err(Failed::usage(
-            "the keys are too long for the variable QUORLOCK_TOKENS, which holds 128 KiB: use fewer or shorter keys",
+            "the keys do not fit into an environment variable (128 KiB): use fewer or shorter keys",
         ));
     }
     // a file from Windows has a byte order mark and carriage returns, and text from a web page has other kinds of spaces
@@ -349,8 +349,8 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
     if let Some(key) = held.find(|held| keys.iter().any(|key| key == held)) {
         let key = Keys::from(Bytes::copy_from_slice(key));
         let text = format!(
-            "this command was started by a `quorlock run` that holds {key}. If both use the same nodes, it now waits for \
-             itself: leave out the inner `quorlock run`, or give it another key"
+            "this command was started by a `quorlock run` that holds {key}. If both use the same nodes, the command \
+             waits for itself: leave out the inner `quorlock run`, or give it another key"
         );
         report.say(&report::warning(&text, true));
     }

@@ -92,10 +92,10 @@ pub enum AcquireError {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// The lock was granted, but its validity ended before the waiting task ran. In a lock of several parts, a part may also be
-    /// lost while the others are not granted yet.
+    /// The lock was granted, but its validity ended before the waiting task ran. Or, in a lock of several parts, one part was
+    /// lost before the others were granted.
     #[error(
-        "lock {keys}: granted, but lost before your task got it: its thread was busy or paused, or another part of the lock was slow"
+        "lock {keys}: granted, but lost before your task got it: the task's thread was busy or paused, or another part of the lock took too long"
     )]
     Expired {
         /// The keys of the lock.

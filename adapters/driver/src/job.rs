@@ -169,7 +169,7 @@ impl Job {
     /// eighth of the interval from the end of the work. A host skips the run if its first try for the lock takes almost half of
     /// the interval. That includes the time to connect, and to wait for replicas.
     ///
-    /// The limit is 99 days, because a mark lasts at most [`Ttl::MAX`].
+    /// The interval can be at most 99 days, because the mark lasts for half of it, and at most for [`Ttl::MAX`].
     pub fn every(mut self, interval: Duration) -> Self {
         (self.done_for, self.is_scheduled) = (interval / 2, true);
         self

@@ -165,9 +165,9 @@ impl AllOrNothing {
     /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. The patience is at
     /// least 1 ms, and doubles each time that a single try gets no answer.
     ///
-    /// After the first refusal, the caller waits for a busy part for up to an eighth
-    /// of the patience. After the fourth refusal, it waits for up to the whole patience. With [`Wait::Try`], the acquisition has no
-    /// such limit, and ends when one part is refused or all are granted.
+    /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
+    /// waits for up to the whole patience. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is
+    /// refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles

@@ -322,13 +322,13 @@ impl Context {
         self.settle_release(id);
     }
 
-    /// Whether the client must refuse requests that would add to the pending releases.
+    /// Whether the pending releases have reached their limit. The client then refuses `acquire` and `unlock`.
     pub(crate) fn has_too_many_releases(&self) -> bool {
         let limits = self.config.limits;
         self.releases.len() >= limits.locks.saturating_add(limits.in_flight)
     }
 
-    /// Whether the pending releases have reached half of [that limit](Self::has_too_many_releases).
+    /// Whether the pending releases have reached half of [their limit](Self::has_too_many_releases).
     fn has_many_releases(&self) -> bool {
         let limits = self.config.limits;
         self.releases.len() >= limits.locks.midpoint(limits.in_flight)
@@ -385,7 +385,7 @@ impl Context {
         self.resume_release(id);
     }
 
-    /// A node has answered a handover, or will not answer it. This handles the release in it, if it has one.
+    /// Handles the release in a handover, if there is one. The node has answered, or will not answer.
     pub(crate) fn on_handover_answer(
         &mut self,
         node: NodeId,

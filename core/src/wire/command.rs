@@ -54,7 +54,7 @@ pub struct CommandId {
     /// The number of the round or renewal that has sent the command.
     pub(crate) attempt: u32,
     pub(crate) operation: Operation,
-    /// The command has carried the text of its script.
+    /// Whether the command was sent with the text of its script.
     pub(crate) was_eval: bool,
     /// The release that is part of a handover.
     pub(crate) release: Option<Id>,

@@ -157,8 +157,8 @@ pub(super) fn tiny(head: u64) -> Option<Usual> {
     })
 }
 
-/// Reads a header with one to three digits. Returns the number, and the length including CR LF. It chooses between one and two
-/// digits without a branch: short texts have both lengths in random order, so the processor would often mispredict it.
+/// Reads a header with one to three digits. Returns the number, and the length including CR LF. It tells one digit from two
+/// without a branch. Both are common and come in random order, so the processor would often mispredict a branch.
 #[inline(always)]
 #[expect(clippy::needless_bitwise_bool, reason = "`&&` would be a branch")]
 pub(super) fn header(head: u64) -> Option<(u32, usize)> {

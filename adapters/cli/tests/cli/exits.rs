@@ -341,7 +341,7 @@ fn embedded_nodes_ignore_the_secrets_of_real_servers() {
     }
 }
 
-/// To stop a node takes a second if no file descriptor is left.
+/// Stopping a node takes a second if no file descriptor is left.
 #[test]
 fn too_many_embedded_nodes_fail_at_once() {
     let _turn = turn::take();
