@@ -650,7 +650,7 @@ impl Locks {
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let timeout = match done_until {
-            // `Config::release_timeout` is at least `Replication::disk_delay`. A mark uses the plain setting, because a longer
+            // `Config::release_timeout` includes the time for replicas. A mark uses the plain setting, because a longer
             // wait could accept an answer after the mark has expired. `mark_done` extends the wait as far as is safe.
             Some(_) => self.cx.config.timing.release_timeout,
             None => self.cx.config.release_timeout(),

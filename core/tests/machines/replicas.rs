@@ -537,6 +537,32 @@ fn a_release_waits_behind_the_waitaof_of_another_lock() {
     assert!(events.iter().any(is_verified), "{events:?}");
 }
 
+/// One node, which waits up to 4 s for its replica.
+fn with_patient_node() -> Wire {
+    let replication = Replication {
+        timeout: millis(4_000),
+        ..Replication::new(1)
+    };
+    greeted(replicated(1, replication), NONE_HEARD)
+}
+
+/// The replica is frozen, and another owner takes the key. Only the answer to the release shows that loss.
+#[test]
+fn a_release_waits_behind_a_long_wait() {
+    let mut wire = with_patient_node();
+    let lock = granted_by_node(&mut wire, "one");
+    wire.receive(":1\r\n");
+    granted_by_node(&mut wire, "other");
+    wire.client.release(wire.now, lock).unwrap();
+    wire.sent();
+    wire.to(at(4_000));
+    wire.receive(":0\r\n:-1\r\n");
+    let events = wire.events();
+    let is_lost =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::ExpiredEarlier);
+    assert!(events.iter().any(is_lost), "{events:?}");
+}
+
 #[test]
 fn on_disk_means_the_node_itself_too() {
     for (count, granted) in [
