@@ -230,7 +230,8 @@ fn answers_to(release: &Release, is_mark: bool, unconfirmed: &[String]) -> Vec<L
         let error = error.map(|(_, error)| error.to_string());
         let verdict = match (verdict, has_confirmed) {
             // the answer came after that of a quorum, and the key is gone
-            (NodeVerdict::Unknown, true) if !(is_mark && is_unverified) => "confirmed".to_owned(),
+            (NodeVerdict::Unknown, true) if !is_unverified => "confirmed".to_owned(),
+            (NodeVerdict::Unknown, true) if !is_mark => "answered late".to_owned(),
             // the node has refused the mark, and has then only deleted the key
             (NodeVerdict::Missing | NodeVerdict::Released, false) if is_mark => {
                 NodeVerdict::Unknown.to_string()
@@ -617,11 +618,16 @@ mod tests {
 
     /// While a slot moves, a release goes back and forth between two nodes. So its report and `close` may name different ones.
     #[tokio::test]
-    async fn a_late_node_is_confirmed_unless_the_release_has_moved_to_another_one() {
-        let (part, [first, _]) = release_on_two_nodes(true).await;
-        assert_eq!(verdicts(&part, false, &[]), ["confirmed"; 2]);
-        assert_eq!(verdicts(&part, false, &[first]), ["unknown", "confirmed"]);
+    async fn a_late_node_has_answered_unless_the_release_has_moved_to_another_one() {
+        let (mut part, [first, _]) = release_on_two_nodes(true).await;
+        assert_eq!(verdicts(&part, false, &[]), ["answered late"; 2]);
+        assert_eq!(
+            verdicts(&part, false, &[first]),
+            ["unknown", "answered late"]
+        );
         assert_eq!(verdicts(&part, false, &["other:1".into()]), ["unknown"; 2]);
+        part.told.verdict = Verdict::Verified;
+        assert_eq!(verdicts(&part, false, &[]), ["confirmed"; 2]);
     }
 
     #[tokio::test]
