@@ -13,7 +13,7 @@ use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::reply::{CommandError, StoredLock};
-use crate::wire::server_error::ServerError;
+use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. A name comes back only after four billion
 /// other locks.
@@ -396,6 +396,20 @@ pub enum Warning {
     /// The node has answered a request for a lock with this error, for example because it is full. The other nodes may grant all
     /// locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the connection.
     Refuses(ServerError),
+    /// The node has granted a lock, but too few replicas had it in time. This warning ends like [`Refuses`](Self::Refuses).
+    TooFewReplicas {
+        /// The number of replicas that had the lock.
+        got: u32,
+        /// The number of replicas that a grant needs.
+        wanted: u32,
+    },
+}
+
+impl Warning {
+    /// Whether the same request may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        !matches!(self, Self::Refuses(error) if error.kind() != ErrorKind::Transient)
+    }
 }
 
 impl fmt::Display for Warning {
@@ -410,6 +424,12 @@ impl fmt::Display for Warning {
                  instead of `nodes`. Then all URLs must lead to one cluster"
             }
             Self::Refuses(error) => return write!(f, "it has refused a lock: {error}"),
+            Self::TooFewReplicas { got, wanted } => {
+                return write!(
+                    f,
+                    "only {got} of {wanted} replicas had a lock in time, so its grant did not count"
+                );
+            }
         })
     }
 }

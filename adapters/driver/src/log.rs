@@ -146,7 +146,10 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
                 warn!(target: NODES, node, "{warning}");
             }
             match &it.problem {
-                None if matches!(it.warning, Some(Warning::Refuses(_))) => {}
+                None if matches!(
+                    it.warning,
+                    Some(Warning::Refuses(_) | Warning::TooFewReplicas { .. })
+                ) => {}
                 None => info!(target: NODES, node, "node votes"),
                 Some(Problem::Connecting) => debug!(target: NODES, node, "connecting"),
                 Some(problem) => warn!(target: NODES, node, %problem, "node does not vote"),

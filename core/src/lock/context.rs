@@ -159,9 +159,9 @@ impl Context {
         self.retarget_releases();
     }
 
-    /// Tells the caller if a node starts or stops answering acquires with an error. The caller may not notice that otherwise:
-    /// other nodes may grant the locks, or the requests may go on waiting.
-    pub(crate) fn watch_errors(&mut self, node: NodeId, error: Option<&ServerError>) {
+    /// Tells the caller if a node starts or stops answering acquires with a `failure`. The caller may not notice that
+    /// otherwise: other nodes may grant the locks, or the requests may go on waiting.
+    pub(crate) fn watch_failures(&mut self, node: NodeId, failure: Option<Warning>) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
         let counts = |error: &ServerError| match error.kind() {
             ErrorKind::NoScript => false,
@@ -170,7 +170,8 @@ impl Context {
             // this answer is normal while a slot moves
             ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
-        if error.is_none_or(counts) && self.nodes.note_vote(self.now, node, error) {
+        let is_ignored = matches!(&failure, Some(Warning::Refuses(error)) if !counts(error));
+        if !is_ignored && self.nodes.note_vote(self.now, node, failure) {
             self.report_node(node, self.nodes.warning(&self.config, node));
         }
     }

@@ -30,7 +30,7 @@ use latches::Latches;
 use table::{Lock, Table};
 
 use crate::config::{Config, ConfigError};
-use crate::event::{Closed, Event, ExtendFailed, Extended, LeaseLostCause, LockId};
+use crate::event::{Closed, Event, ExtendFailed, Extended, LeaseLostCause, LockId, Warning};
 use crate::keys::Keys;
 use crate::lock::acquire::{Acquisition, Next};
 use crate::lock::context::Context;
@@ -577,16 +577,26 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.missed_round.remove(node);
-        let error = match &answer {
-            RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer.as_ref().err(),
-            RoundAnswer::Script(answer) => answer.as_ref().err(),
-        };
-        match error {
-            Some(CommandError::Refused(error)) => self.cx.watch_errors(node, Some(error)),
-            None if self.cx.nodes.with_acquire_error.contains(node) => {
-                self.cx.watch_errors(node, None);
+        match &answer {
+            RoundAnswer::RaiseCounter(Err(error))
+            | RoundAnswer::Script(Err(error))
+            | RoundAnswer::Set(Err(error)) => {
+                if let CommandError::Refused(error) = error {
+                    let warning = Warning::Refuses(error.clone());
+                    self.cx.watch_failures(node, Some(warning));
+                }
             }
-            Some(_) | None => {}
+            &RoundAnswer::Script(Ok(AcquireReply::TooFewReplicas { got, wanted })) => {
+                let warning = Warning::TooFewReplicas { got, wanted };
+                self.cx.watch_failures(node, Some(warning));
+            }
+            RoundAnswer::RaiseCounter(Ok(_))
+            | RoundAnswer::Script(Ok(_))
+            | RoundAnswer::Set(Ok(_)) => {
+                if self.cx.nodes.with_failed_vote.contains(node) {
+                    self.cx.watch_failures(node, None);
+                }
+            }
         }
         let id = command.sender;
         let next = self.table.with(id, |lock| match lock {

@@ -85,8 +85,8 @@ pub(crate) struct Nodes {
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
     missed_round_at: Instant,
-    /// Nodes that may have an [`acquire_error`](NodeEntry::acquire_error).
-    pub(crate) with_acquire_error: NodeSet,
+    /// Nodes that may have a [`failed_vote`](NodeEntry::failed_vote).
+    pub(crate) with_failed_vote: NodeSet,
     entries: Vec<NodeEntry>,
     /// When a quarantine ends, or when a node is asked again whether it is armed.
     pub(crate) timers: Timers,
@@ -101,8 +101,8 @@ struct NodeEntry {
     info: Option<ServerInfo>,
     /// The error of the server, if it answered the last renewal or release with one.
     last_error: Option<ServerError>,
-    /// The error of [`Warning::Refuses`], and when the node answered an acquire with it.
-    acquire_error: Option<(ServerError, Instant)>,
+    /// The warning about a vote that has failed, and the time of that vote.
+    failed_vote: Option<(Warning, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
     /// The node has refused a release or the mark of a job. Until this time, it may keep our key or lack the mark.
@@ -224,7 +224,7 @@ impl Nodes {
                 entry.ended = Some(now);
             }
             entry.trust = Trust::Trusted;
-            entry.acquire_error = None;
+            entry.failed_vote = None;
             entry.message_due = Instant::NEVER;
         }
         put(&mut self.connected, node, connected);
@@ -340,32 +340,33 @@ impl Nodes {
         }
     }
 
-    /// Notes a vote of a node, with the error of the server if there is one. Returns true if [`Warning::Refuses`] begins or ends, or
-    /// if its error changes between transient and permanent.
+    /// Notes a vote of a node, with a warning if it has failed. Returns true if the node's warning begins or ends, or if it
+    /// changes between transient and permanent.
     pub(crate) fn note_vote(
         &mut self,
         now: Instant,
         node: NodeId,
-        error: Option<&ServerError>,
+        failure: Option<Warning>,
     ) -> bool {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
-        let kind = |entry: &NodeEntry| entry.acquire_error.as_ref().map(|(error, _)| error.kind());
-        let before = kind(entry);
-        entry.acquire_error.take_if(|(_, at)| *at + CALM <= now);
+        let is_transient =
+            |entry: &NodeEntry| entry.failed_vote.as_ref().map(|(it, _)| it.is_transient());
+        let before = is_transient(entry);
+        entry.failed_vote.take_if(|(_, at)| *at + CALM <= now);
         // a permanent error may concern only one key, so it must not hide that the server is full, for example
-        if let Some(error) = error
-            && (error.kind() == ErrorKind::Transient || kind(entry) != Some(ErrorKind::Transient))
+        if let Some(failure) = failure
+            && (failure.is_transient() || is_transient(entry) != Some(true))
         {
-            entry.acquire_error = Some((error.clone(), now));
+            entry.failed_vote = Some((failure, now));
         }
         put(
-            &mut self.with_acquire_error,
+            &mut self.with_failed_vote,
             node,
-            entry.acquire_error.is_some(),
+            entry.failed_vote.is_some(),
         );
-        before != kind(entry)
+        before != is_transient(entry)
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.
@@ -391,8 +392,8 @@ impl Nodes {
         if info.in_cluster && config.cluster.is_none() {
             return Some(Warning::InCluster);
         }
-        match &self.entries.get(node.index())?.acquire_error {
-            Some((error, _)) => Some(Warning::Refuses(error.clone())),
+        match &self.entries.get(node.index())?.failed_vote {
+            Some((warning, _)) => Some(warning.clone()),
             None => (!info.can_kill).then_some(Warning::CannotKill),
         }
     }

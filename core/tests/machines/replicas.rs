@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_core::{
     AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, Ttl, Wait,
     commands::Operation,
-    event::{AcquireFailure, Verdict},
+    event::{AcquireFailed, AcquireFailure, Verdict},
     server::script,
 };
 use quorlock_resp::{Decoder, Value};
@@ -70,6 +70,14 @@ fn held_by_both(wire: &mut Wire) -> LockId {
     lock
 }
 
+/// The events must be a warning about the node and a failed request. Returns the latter.
+fn failure_after_warning(wire: &mut Wire) -> AcquireFailed {
+    match &wire.events()[..] {
+        [Event::Node(_), Event::AcquireFailed(failed)] => failed.clone(),
+        events => panic!("{events:?}"),
+    }
+}
+
 #[test]
 fn wait_is_written_together_with_its_command() {
     let mut wire = one();
@@ -114,7 +122,8 @@ fn many_grants_share_one_wait() {
     for (count, granted) in [(":1\r\n", 3), (":0\r\n", 0)] {
         let mut wire = with_a_shared_wait();
         wire.receive(count);
-        let events = wire.events();
+        let mut events = wire.events();
+        events.retain(|it| !matches!(it, Event::Node(_)));
         let grants = events.iter().filter(|it| matches!(it, Event::Acquired(_)));
         assert_eq!((events.len(), grants.count()), (3, granted), "{events:?}");
     }
@@ -149,7 +158,7 @@ fn a_grant_that_too_few_replicas_have_is_released() {
         attempt(&mut wire);
         wire.sent();
         wire.receive(&[DONE, count].concat());
-        let failed = failure(wire.events().remove(0));
+        let failed = failure_after_warning(&mut wire);
         assert_eq!(failed.reason, AcquireFailure::Unreachable);
         let short = Problem::TooFewReplicas { got: 0, wanted: 1 };
         let words = "it granted, but only 0 of 1 replicas had the lock in time";
@@ -177,7 +186,7 @@ fn a_refusal_is_told_at_once_and_its_count_is_dropped() {
     wire.receive(&[":1\r\n", DONE].concat());
     assert_eq!(wire.events(), [], "that was the replica of another node");
     wire.receive(":0\r\n");
-    assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
+    failure_after_warning(&mut wire);
 }
 
 #[test]
@@ -478,7 +487,7 @@ fn waitaof_follows_grants_only() {
     wire.receive(DONE);
     assert_eq!(wire.sent(), WAITAOF);
     wire.receive(":1\r\n*2\r\n:1\r\n:0\r\n");
-    assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
+    failure_after_warning(&mut wire);
     assert!(wire.sent().contains(script::RELEASE.sha));
 }
 
@@ -643,6 +652,7 @@ fn a_mark_is_not_verified_by_a_repeat_that_the_node_refuses() {
         } else {
             let short = Said::TooFewReplicas { got: 0, wanted: 1 };
             world.answer(0, &mark, both(Said::Done, short));
+            world.no_event();
             world.run_to(100);
         }
         let again = world.command(Operation::HandOver);
@@ -671,6 +681,7 @@ fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
     world.answer(0, &mark, both(Said::Done, Said::Done));
     world.answer(1, &mark, both(Said::Done, short));
     world.answer(2, &mark, both(held(TTL), held(TTL)));
+    world.no_event();
     world.run_to(100);
     world.command(Operation::HandOver);
     world.run_to(TTL);
@@ -760,6 +771,7 @@ fn a_lost_answer_to_a_mark_that_waits_for_replicas_does_not_hide_a_loss() {
     let mark = world.finish(lock);
     let too_few = Said::TooFewReplicas { got: 0, wanted: 1 };
     world.answer(0, &mark, both(Said::Missing, too_few));
+    world.no_event();
     world.run_to(100);
     let lost = world.command(Operation::HandOver);
     world.answer(0, &lost, Said::ConnectionLost);
@@ -797,4 +809,24 @@ fn a_handover_whose_wait_has_no_answer_is_no_release() {
     wire.break_off("failover");
     let is_released = |it: &Event| matches!(it, Event::Released(_));
     assert!(!wire.events().iter().any(is_released));
+}
+
+/// A request that has no deadline would never report it.
+#[test]
+fn a_node_with_too_few_replicas_gets_one_warning() {
+    let mut world = World::new(1);
+    world.acquire(Wait::Forever);
+    let mut warnings = Vec::new();
+    for time in [100, 200, 300] {
+        while let Some(command) = world.next_command() {
+            let is_acquire = command.operation() == Operation::Acquire;
+            world.answer(0, &command, if is_acquire { short() } else { Said::Done });
+        }
+        while let Some(Event::Node(change)) = world.poll_event() {
+            warnings.extend(change.warning.map(|it| it.to_string()));
+        }
+        world.run_to(time);
+    }
+    let words = "only 0 of 1 replicas had a lock in time, so its grant did not count";
+    assert_eq!(warnings, [words]);
 }
