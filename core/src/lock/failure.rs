@@ -96,8 +96,21 @@ impl Acquisition {
             return Some(refusal.problem.clone());
         }
         // a node that has no problem and was not asked has nothing to report
-        let silence = round.asked.contains(node).then_some(Problem::Silent);
-        cx.nodes.problem(node, cx.now).or(silence)
+        let silence = || {
+            round
+                .asked
+                .contains(node)
+                .then(|| self.why_silent(cx, node))
+        };
+        cx.nodes.problem(node, cx.now).or_else(silence)
+    }
+
+    /// Why a connected node has not answered. If it has lately had too few replicas, it probably waits for them again.
+    fn why_silent(&self, cx: &Context, node: NodeId) -> Problem {
+        let wait = cx.config.replication.map(|it| it.timeout);
+        let last = self.history().unreplicated.of(node);
+        let recent = last.filter(|it| cx.now < it.at + REPLICA_OUTAGE + wait.unwrap_or_default());
+        recent.map_or(Problem::Silent, |it| it.problem.clone())
     }
 
     /// The nodes that have not granted the lock in a round, with their reasons.

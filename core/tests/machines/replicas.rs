@@ -830,3 +830,27 @@ fn a_node_with_too_few_replicas_gets_one_warning() {
     let words = "only 0 of 1 replicas had a lock in time, so its grant did not count";
     assert_eq!(warnings, [words]);
 }
+
+/// The deadline comes while the node waits for its replica, as it did in vain in the round before.
+#[test]
+fn a_node_that_waits_for_its_replica_again_is_not_called_silent() {
+    let mut wire = with_patient_node();
+    let request = AcquireRequest {
+        ttl: Ttl::from_millis(30_000),
+        ..World::request(Wait::Until(at(7_500)))
+    };
+    wire.client.acquire(wire.now, request).unwrap();
+    wire.sent();
+    wire.receive(DONE);
+    wire.to(at(4_000));
+    wire.receive(":0\r\n");
+    wire.sent();
+    wire.receive(":1\r\n");
+    wire.to(at(4_200));
+    assert!(wire.sent().contains("WAIT"));
+    wire.receive(DONE);
+    wire.to(at(7_500));
+    let failed = failure(wire.events().pop().unwrap());
+    let problem = Problem::TooFewReplicas { got: 0, wanted: 1 };
+    assert_eq!(failed.problems, [(node(0), problem)]);
+}
