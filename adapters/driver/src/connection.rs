@@ -113,6 +113,8 @@ pub(crate) struct TransportEvents {
     pub(crate) connected: bool,
     pub(crate) probed: bool,
     pub(crate) failed: Option<String>,
+    /// The sentinels have named another primary.
+    pub(crate) moved: Option<String>,
 }
 
 impl Transport {
@@ -301,7 +303,8 @@ impl Transport {
         if let Some((_, moved)) = &mut self.moved
             && let Poll::Ready(error) = moved.as_mut().poll(cx)
         {
-            self.fail(&error);
+            self.close_sockets();
+            self.news.moved = Some(error.to_string());
         }
     }
 
@@ -387,8 +390,12 @@ impl Transport {
     }
 
     fn fail(&mut self, error: &io::Error) {
+        self.news.failed = Some(match &self.moved {
+            // the name of the node has only the address of a sentinel
+            Some((primary, _)) => format!("primary {primary}: {error}"),
+            None => error.to_string(),
+        });
         self.close_sockets();
-        self.news.failed = Some(error.to_string());
     }
 
     /// Closes the socket of the connection, and those of its probe and its address watch.

@@ -21,7 +21,7 @@ use std::thread;
 use std::time::Instant as Monotonic;
 
 use quorlock_core::event::Closed;
-use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output};
+use quorlock_core::{CoreClient, Event, Instant, Keys, NodeId, NodeSet, Output};
 
 use crate::address::Address;
 use crate::connection::Transport;
@@ -191,32 +191,7 @@ impl Driver {
             .empty_inbox(&mut shared, now, &mut effects.wakers);
         let knew_all_slots = shared.core.knows_all_slots();
         for connection in &mut *connections {
-            let Some(conn) = connection.conn else {
-                continue;
-            };
-            let news = connection.take_news();
-            if let Some(reason) = news.timeout_reason {
-                shared.core.set_timeout_reason(conn, &reason);
-            }
-            if let Some(credentials) = news.credentials {
-                shared.core.set_credentials(now, conn.node(), credentials);
-            }
-            if news.connected {
-                shared.core.handle_connected(now, conn);
-            }
-            if !connection.input.is_empty() {
-                shared.core.handle_input(now, conn, &connection.input);
-                connection.input.clear();
-            }
-            if news.probed {
-                shared.core.handle_probed(now, conn);
-            }
-            if let Some(reason) = news.failed {
-                shared.core.handle_disconnected(now, conn, &reason);
-            }
-            if connection.takes_output() {
-                shared.core.handle_writable(conn);
-            }
+            pass_news(&mut shared.core, now, connection);
         }
         let read = connections.iter().all(Transport::is_read);
         // While the core has events or commands, `poll_timeout` returns `now`, which hides the real timeout. So also use the
@@ -431,6 +406,39 @@ impl Future for Driver {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+}
+
+/// Tells the core what has happened to a connection.
+fn pass_news(core: &mut CoreClient, now: Instant, connection: &mut Transport) {
+    let Some(conn) = connection.conn else {
+        return;
+    };
+    let news = connection.take_news();
+    if let Some(reason) = news.timeout_reason {
+        core.set_timeout_reason(conn, &reason);
+    }
+    if let Some(credentials) = news.credentials {
+        core.set_credentials(now, conn.node(), credentials);
+    }
+    if news.connected {
+        core.handle_connected(now, conn);
+    }
+    if !connection.input.is_empty() {
+        core.handle_input(now, conn, &connection.input);
+        connection.input.clear();
+    }
+    if news.probed {
+        core.handle_probed(now, conn);
+    }
+    if let Some(reason) = news.failed {
+        core.handle_disconnected(now, conn, &reason);
+    }
+    if let Some(reason) = news.moved {
+        core.handle_moved(now, conn, &reason);
+    }
+    if connection.takes_output() {
+        core.handle_writable(conn);
     }
 }
 

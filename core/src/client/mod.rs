@@ -274,6 +274,15 @@ impl CoreClient {
         }
     }
 
+    /// Like [`handle_disconnected`](Self::handle_disconnected), if the caller has closed the connection because the node has moved
+    /// to another server. Events do not suggest that the former server has hung up.
+    pub fn handle_moved(&mut self, now: Instant, conn: Conn, reason: &str) {
+        self.locks.advance(now);
+        if self.link(conn).is_some_and(|link| link.has_connection()) {
+            self.on_connection_end(conn.node(), Problem::Disconnected(reason.into()));
+        }
+    }
+
     /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
     /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait

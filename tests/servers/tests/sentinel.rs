@@ -588,3 +588,47 @@ fn a_replica_that_accepts_writes_grants_nothing(plain: &Options) {
         assert!(error.to_string().contains("replica"), "{error}");
     });
 }
+
+/// The first problem of the only node that contains these words.
+fn problem_with(client: &Client, words: &str) -> String {
+    let look = |_| {
+        thread::sleep(Duration::from_millis(2));
+        let problem = client.nodes().pop()?.problem?.to_string();
+        Some(problem).filter(|it| it.contains(words))
+    };
+    (0..5_000).find_map(look).unwrap()
+}
+
+/// The client leaves the frozen primary in its handshake. The new one has no host, so the problem stays for a while.
+#[test]
+fn a_primary_that_the_client_has_left_is_not_suspected_of_tls() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let (old, new) = (Server::start(&plain), Server::start_vanished());
+    let sentinel = sentinel_of(&old, 1, &plain);
+    old.pause();
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    thread::sleep(Duration::from_millis(300));
+    announce(&mut Connection::to(&sentinel), &new);
+    let problem = problem_with(&client, "a new primary");
+    assert!(!problem.contains("hung up"), "{problem}");
+}
+
+/// The node has the name of its first sentinel, which is healthy.
+#[test]
+fn the_error_names_a_primary_that_hangs_up() {
+    let primary = Server::start(&Options::new());
+    let proxy = Proxy::start(primary.address());
+    let monitor = format!(
+        "sentinel monitor orders 127.0.0.1 {} 2",
+        proxy.address().port()
+    );
+    primary.kill();
+    let sentinel = Server::start_young(&Options::new().into_sentinel().with_line(monitor));
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    let problem = problem_with(&client, "hung up");
+    assert!(
+        problem.contains(&format!("primary {}: ", proxy.address())),
+        "{problem}"
+    );
+}
