@@ -437,7 +437,7 @@ mod tests {
             let (runtime, newest): (Arc<dyn Runtime>, _) =
                 (Arc::new(host), NewestPrimary::default());
             let found = sentinels
-                .find(&runtime, &newest, &Lookups::default())
+                .find(&runtime, &newest, &Lookups::default(), &|_| ())
                 .now_or_never()
                 .unwrap();
             let error = found.err().unwrap().to_string();

@@ -120,8 +120,7 @@ impl Target {
             }
             Self::Watched(sentinels) => sentinels,
         };
-        on_step("too few sentinels have answered in time");
-        let mut watch = sentinels.find(runtime, newest, lookups).await?;
+        let mut watch = sentinels.find(runtime, newest, lookups, on_step).await?;
         let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
         let sentinel = watch.named_by.clone();
         log::guarded(
@@ -265,6 +264,7 @@ impl Sentinels {
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
         lookups: &Lookups,
+        on_step: OnStep<'_>,
     ) -> io::Result<PrimaryWatch> {
         if self.sentinels.is_empty() {
             return Err(io::Error::other("no sentinel is given"));
@@ -290,14 +290,12 @@ impl Sentinels {
         let is_first =
             |(place, it): &(usize, &Address)| all().take(*place).all(|(_, at)| at != *it);
         let mut answers: Answers = all().filter(is_first).map(listen).collect();
-        let said = Self::first_answers(&**runtime, newest, &mut answers).await;
+        let said = Self::first_answers(&**runtime, newest, &mut answers, on_step).await;
         let named = primaries(&said);
         let Some((named_by, primary)) =
             best(&named).and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
         else {
-            let errors = said.values().filter_map(|it| it.as_ref().err());
-            let errors: Vec<_> = errors.map(io::Error::to_string).collect();
-            return Err(io::Error::other(errors.join("; ")));
+            return Err(io::Error::other(errors(&said).join("; ")));
         };
         newest.choose(primary);
         Ok(PrimaryWatch {
@@ -315,6 +313,7 @@ impl Sentinels {
         runtime: &dyn Runtime,
         newest: &NewestPrimary,
         answers: &mut Answers,
+        on_step: OnStep<'_>,
     ) -> BTreeMap<usize, io::Result<NamedPrimary>> {
         let count = answers.len();
         let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
@@ -331,6 +330,9 @@ impl Sentinels {
                     deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
                 }
             }
+            let mut reasons = errors(&said);
+            reasons.insert(0, "too few sentinels have answered in time".to_owned());
+            on_step(&reasons.join("; "));
             // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
             let named = primaries(&said);
             if let Some((_, best)) = best(&named)
@@ -346,6 +348,12 @@ impl Sentinels {
         *locked(&newest.doubt_ends) = None;
         said
     }
+}
+
+/// The answers that are errors, as text.
+fn errors(said: &BTreeMap<usize, io::Result<NamedPrimary>>) -> Vec<String> {
+    let errors = said.values().filter_map(|it| it.as_ref().err());
+    errors.map(io::Error::to_string).collect()
 }
 
 /// The answers that name a primary.

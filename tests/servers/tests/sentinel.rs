@@ -632,3 +632,26 @@ fn the_error_names_a_primary_that_hangs_up() {
         "{problem}"
     );
 }
+
+#[test]
+fn a_frozen_sentinel_does_not_hide_the_errors_of_the_others() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let [dead, frozen] = [(); 2].map(|()| sentinel_of(&primary, 1, &plain));
+    dead.kill();
+    frozen.pause();
+    let (first, second) = (frozen.address(), dead.address());
+    let timing = Timing {
+        connect_timeout: Duration::from_millis(300),
+        ..TIMING
+    };
+    let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
+    let builder = quorlock_smol::builder().timing(timing).nodes([url]);
+    let client = builder.unwrap().build().unwrap();
+    let problem = problem_with(&client, "too few sentinels");
+    assert!(
+        problem.contains(&format!("sentinel {second}: ")),
+        "{problem}"
+    );
+}
