@@ -278,7 +278,9 @@ pub enum UrlFault {
     #[error("these are several nodes: give each of them on its own")]
     List,
     /// The URL names sentinels, but not the primary.
-    #[error("the primary's name is missing: redis+sentinel://HOST/NAME[?sentinel=HOST&..]")]
+    #[error(
+        "the primary's name is missing: write redis+sentinel://A/NAME, and add sentinels with ?sentinel=B&sentinel=C, not with commas"
+    )]
     NameMissing,
     /// The host is a number.
     #[error("the host is missing, and there is only a port: write localhost:PORT")]

@@ -196,7 +196,7 @@ impl fmt::Display for Problem {
             Self::SameServer(other) => write!(
                 f,
                 "is the same server as {other}, and one server must not vote twice: give another \
-                 server"
+                 server. All sentinels of one primary belong in one URL"
             ),
             Self::Server(error) => write!(f, "{error}"),
             Self::Silent => f.write_str("no answer"),

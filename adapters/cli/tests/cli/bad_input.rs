@@ -454,6 +454,11 @@ fn a_wrong_variable_is_named() {
             "1s",
             ["--replicas", "variable QUORLOCK_REPLICA_TIMEOUT"],
         ),
+        (
+            "QUORLOCK_NODES",
+            "redis+sentinel://a:26379,b:26379/orders",
+            ["?sentinel=B", "commas"],
+        ),
         // the list cuts a password in two, and the error must not show any part of it
         (
             "QUORLOCK_NODES",
