@@ -16,7 +16,8 @@ use futures_rustls::rustls::client::ResolvesClientCert;
 use futures_rustls::rustls::crypto::CryptoProvider;
 use futures_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use futures_rustls::rustls::{
-    self, AlertDescription, CertificateError, ClientConfig, Error, RootCertStore, SignatureScheme,
+    self, AlertDescription, CertificateError, ClientConfig, Error, InconsistentKeys, RootCertStore,
+    SignatureScheme,
 };
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
@@ -98,8 +99,21 @@ pub enum TlsError {
     #[error("give the name of a file, not the PEM text in it")]
     TextForFile,
     /// The certificate and the key do not belong together, or the certificate is not valid.
-    #[error("the certificate can't be used: {0}")]
+    #[error("the certificate can't be used: {}", why_unusable(.0))]
     Unusable(Error),
+}
+
+/// Why a certificate of the user can't be used. Rustls would call it the certificate of the peer.
+fn why_unusable(error: &Error) -> String {
+    if let Error::InvalidCertificate(cause) = error {
+        format!(
+            "check that it is of X.509 version 3, which needs an extension such as subjectAltName ({cause})"
+        )
+    } else if *error == InconsistentKeys::KeyMismatch.into() {
+        "the key belongs to another certificate".to_owned()
+    } else {
+        error.to_string()
+    }
 }
 
 impl Tls {
@@ -367,6 +381,8 @@ fn explained(error: io::Error) -> io::Error {
     else {
         return error;
     };
+    let no_connection =
+        |words: &str| io::Error::other(format!("no TLS connection to the server: {words}"));
     let words = match cause {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -374,9 +390,17 @@ fn explained(error: io::Error) -> io::Error {
             "the authority that signed its certificate is unknown: give the certificate of that \
              authority (CA)"
         }
+        // These two causes contain the current time. With them, the log would report each attempt as a new problem.
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "its certificate has expired",
+        ) => return no_connection("its certificate has expired"),
+        Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        ) => {
+            return no_connection(
+                "its certificate is not valid yet: check the clock of this machine",
+            );
+        }
         Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             presented, ..
         }) if presented.is_empty() => {
@@ -412,9 +436,7 @@ fn explained(error: io::Error) -> io::Error {
         ) => "it does not accept the client certificate",
         _ => return error,
     };
-    io::Error::other(format!(
-        "no TLS connection to the server: {words} ({cause})"
-    ))
+    no_connection(&format!("{words} ({cause})"))
 }
 
 /// The stream of a runtime, with the interface that rustls needs.

@@ -27,6 +27,8 @@ pub enum Flaw {
     Expired,
     /// It has no subjectAltName.
     NoName,
+    /// It is valid only in the future.
+    NotYetValid,
     /// It is for another host.
     OtherName,
 }
@@ -62,6 +64,9 @@ impl Certificates {
                 }
                 ("server", Some(Flaw::Authority)) => {
                     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+                }
+                ("server", Some(Flaw::NotYetValid)) => {
+                    parameters.not_before = date_time_ymd(3000, 1, 1);
                 }
                 ("server", Some(Flaw::NoName)) => parameters.subject_alt_names.clear(),
                 _ => {}

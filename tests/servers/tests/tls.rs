@@ -287,6 +287,8 @@ fn assert_complaint(url: &str, tls: Tls, words: &str) {
     let client = build(quorlock_tokio::builder(), url, tls);
     let said = block_on(client.ready(SOON)).unwrap_err().to_string();
     assert!(said.contains(words), "{said}");
+    // each new text is another line in the log
+    assert!(!said.contains("UNIX"), "it has the current time: {said}");
 }
 
 #[test]
@@ -319,6 +321,7 @@ fn each_wrong_setting_is_named() {
         ),
         (Flaw::Expired, "its certificate has expired"),
         (Flaw::NoName, "has no subjectAltName"),
+        (Flaw::NotYetValid, "not valid yet: check the clock"),
         (Flaw::OtherName, "for another name"),
     ];
     thread::scope(|scope| {
@@ -386,7 +389,8 @@ fn an_identity_needs_no_authorities_of_the_system() {
         .unwrap()
         .ca(&own.read("ca.pem"))
         .unwrap();
-    identity(&other.read("client.key")).unwrap_err();
+    let error = identity(&other.read("client.key")).unwrap_err().to_string();
+    assert!(error.contains("belongs to another certificate"), "{error}");
 }
 
 /// A process that is killed does not end its TLS connections in the proper way.
