@@ -485,8 +485,13 @@ pub(crate) fn type_of(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
 pub(crate) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
     // as in Redis, a single star also finds the empty key
     let all = pattern.as_ref() == b"*";
-    let names = call.node.store.names(call.session.database, call.now);
-    let names = names.filter(|name| all || fits(pattern, name));
+    let names = || call.node.store.names(call.session.database, call.now);
+    // the node serves no other request during the search
+    let bytes: usize = names().map(Bytes::len).sum();
+    if !all && bytes.saturating_mul(pattern.len()) > 1 << 30 {
+        return Err(Failure::fixed("ERR the pattern is too long for these keys"));
+    }
+    let names = names().filter(|name| all || fits(pattern, name));
     Ok(Response::array(names.cloned().map(Response::Bulk)))
 }
 

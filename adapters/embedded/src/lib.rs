@@ -26,6 +26,7 @@
 //! * `INFO` has only a few of the usual fields. It adds `quorlock_embedded_version` and `quorlock_first_incarnation`, see
 //!   [`ServerConfig::first_incarnation`].
 //! * `SUBSCRIBE` needs RESP3.
+//! * `KEYS` refuses a pattern if its length times the total length of the keys exceeds 2^30.
 //! * There is no `SCAN`, so `quorlock list` does not work. `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers.
 //! * Scripts do not call `TIME`, so they still work if it is [forbidden](ServerConfig::forbidden).
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.

@@ -272,3 +272,15 @@ fn replicas_are_as_many_as_the_node_is_told() {
         assert_eq!(reply(&mut connection, &words), expected, "{words:?}");
     }
 }
+
+/// The search would take minutes, and no lease could be renewed meanwhile.
+#[test]
+fn a_search_that_may_take_too_long_is_refused() {
+    let node = node(ServerLimits::DEFAULT);
+    let mut connection = node.connect().unwrap();
+    reply(&mut connection, &[b"SET", &vec![b'a'; 1 << 20], b"v"]);
+    let pattern = [b"*".as_slice(), &[b'?'; 2_000]].concat();
+    let refusal = reply(&mut connection, &[b"KEYS", &pattern]);
+    assert!(refusal.starts_with(b"-ERR the pattern is too long"));
+    assert_eq!(reply(&mut connection, &[b"KEYS", b"b*"]), b"*0\r\n");
+}
