@@ -417,11 +417,17 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
             "ERR this node has subscriptions in RESP3 only: send HELLO 3 first",
         ));
     }
-    let before = call.session.channels.len() + call.session.slot_channels.len();
-    let known = call.session.channels_of(scope);
+    let (session, limits) = (&mut *call.session, call.node.config.limits);
+    let before = session.channels.len() + session.slot_channels.len();
+    let old = session.channels.iter().chain(&session.slot_channels);
+    let used: usize = old.map(Bytes::len).sum();
+    let known = session.channels_of(scope);
     let new: BTreeSet<_> = channels.iter().filter(|it| !known.contains(*it)).collect();
-    if before + new.len() > call.node.config.limits.channels {
+    if before + new.len() > limits.channels {
         return Err(Failure::fixed("ERR max number of channels reached"));
+    }
+    if used + new.iter().map(|it| it.len()).sum::<usize>() > limits.memory {
+        return Err(Failure::fixed("OOM the names of the channels are too long"));
     }
     let answers = channels.iter().map(|name| {
         // an argument is a slice of a larger buffer, which would stay in memory

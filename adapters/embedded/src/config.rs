@@ -51,7 +51,7 @@ pub struct ServerLimits {
     pub arguments: usize,
     /// Bytes of one argument. More are a protocol error.
     pub bulk: usize,
-    /// Channels that one connection subscribes to. Their names do not count for `memory`.
+    /// Channels that one connection subscribes to. Their names may take up to `memory` bytes in total. Keys count separately.
     pub channels: usize,
     /// Open connections. More lead to [`TooManyConnections`](crate::TooManyConnections).
     pub connections: usize,

@@ -137,6 +137,17 @@ fn listening_has_its_limits() {
 }
 
 #[test]
+fn the_names_of_channels_have_a_limit() {
+    let mut config = ServerConfig::default();
+    config.limits.memory = 10;
+    let mut one = connect(&MemoryNode::new(config, ServerTime::from_micros(0)));
+    said(&mut one, &[b"SSUBSCRIBE", b"123456789"]);
+    assert!(said(&mut one, &[b"SUBSCRIBE", b"ch"]).starts_with(b"-OOM"));
+    said(&mut one, &[b"SUNSUBSCRIBE"]);
+    assert_eq!(said(&mut one, &[b"SUBSCRIBE", b"ch"]), LISTENING);
+}
+
+#[test]
 fn a_subscriber_in_memory_that_does_not_read_is_closed() {
     let mut config = ServerConfig::default();
     config.limits.output = 2 * MESSAGE.len();
