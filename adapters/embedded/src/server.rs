@@ -119,7 +119,7 @@ impl Server {
         shared.thawed.notify_all();
     }
 
-    /// Closes a connection in the middle of the next reply.
+    /// Closes a connection after the first byte of the next reply.
     pub fn cut_next_reply(&self) {
         lock(&self.shared).cuts_reply = true;
     }
@@ -266,10 +266,9 @@ impl ServerState {
         let (now, mut pending) = (ServerTime::system(), lock(&outbox.pending));
         let before = pending.bytes.len();
         let progress = self.node.handle_input(now, id, input, &mut pending.bytes);
-        let written = pending.bytes.len() - before;
-        let is_cut = written > 0 && core::mem::take(&mut self.cuts_reply);
+        let is_cut = pending.bytes.len() > before && core::mem::take(&mut self.cuts_reply);
         if is_cut {
-            pending.bytes.truncate(before + written / 2);
+            pending.bytes.truncate(before + 1);
         }
         drop(pending);
         self.push_messages();

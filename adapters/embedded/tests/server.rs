@@ -411,3 +411,15 @@ fn an_output_limit_of_zero_does_not_hang() {
     let reply = Client::connect(server.address()).call(&[b"PING"]);
     assert_eq!(reply.value().as_str(), Some("PONG"));
 }
+
+/// A client sends its commands in pipelines, and the first reply is the grant.
+#[test]
+fn the_first_reply_of_a_pipeline_is_cut() {
+    let server = start(ServerLimits::DEFAULT);
+    let mut client = Client::connect(server.address());
+    server.cut_next_reply();
+    let pings = b"*1\r\n$4\r\nPING\r\n".repeat(3);
+    client.stream.write_all(&pings).unwrap();
+    assert!(client.receive().is_none());
+    assert!(!client.input.is_empty());
+}
