@@ -7,7 +7,7 @@ use core::time::Duration;
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
-    NodeConfig, NodeId, Output, Ttl, Wait,
+    MAX_NODES, NodeConfig, NodeId, Output, Ttl, Wait,
 };
 
 /// `enum quorlock_what`.
@@ -80,6 +80,9 @@ unsafe extern "C" fn quorlock_new(
     random: Option<&[u8; 24]>,
     now: u64,
 ) -> Option<Box<CoreClient>> {
+    if count > MAX_NODES {
+        return None;
+    }
     // SAFETY: the caller passes `count` names
     let names = unsafe { items(names, count) };
     let nodes = names.iter().map(|name| {
@@ -468,6 +471,8 @@ mod tests {
         unsafe { quorlock_disconnected(&mut client, 0, 0, null()) };
         // SAFETY: no names, and 24 bytes
         assert!(unsafe { quorlock_new(null(), 0, Some(&RANDOM), 0) }.is_none());
+        // SAFETY: no names are read if they are too many, as after a cast of -1
+        assert!(unsafe { quorlock_new(null(), usize::MAX, Some(&RANDOM), 0) }.is_none());
     }
 
     #[test]
