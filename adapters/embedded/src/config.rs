@@ -17,8 +17,8 @@ pub struct ServerConfig {
     /// program has had another node at this address, with the same clients.
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
-    /// `client|kill`. This is for tests, because managed services forbid some commands. Unlike on a real server, scripts still
-    /// work if you forbid `mget` or `time`: this node runs them without those commands.
+    /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node never call `mget`
+    /// or `time`, and always need `get` and `pttl`. Redis 7.0 words the error of a script differently.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,
@@ -60,8 +60,8 @@ pub struct ServerLimits {
     /// Bytes of keys and values, plus 64 for each key and each element. More lead to an `OOM` error.
     pub memory: usize,
     /// Bytes of output. If the replies reach this limit, [`Node::handle_input`](crate::Node::handle_input) returns and
-    /// leaves the rest of the input; a single reply may exceed it. If messages exceed it because the client does not read
-    /// them, the node closes the connection.
+    /// leaves the rest of the input; a single reply may exceed it. If the unread messages of a subscriber exceed it, even
+    /// a single one, the node closes the connection.
     pub output: usize,
     /// Bytes of all arguments of one request. More are a protocol error.
     pub request: usize,

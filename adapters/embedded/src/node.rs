@@ -275,8 +275,8 @@ impl Node {
         names.filter(move |name| HashSlot::of(name) == slot)
     }
 
-    /// Moves a key to another node, like `MIGRATE`. It keeps the rest of its lease, by the clock of that node. Returns false
-    /// and changes nothing if the key does not exist here, or there is no memory there.
+    /// Moves a key to another node, like `MIGRATE .. REPLACE`. It keeps the rest of its lease, by the clock of that node.
+    /// Returns false and changes nothing if the key does not exist here, or there is no memory there.
     pub fn migrate(
         &mut self,
         now: ServerTime,
