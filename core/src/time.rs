@@ -209,8 +209,11 @@ impl Drift {
 
     /// The part of [`over`](Self::over) that grows with the time.
     pub(crate) fn rate_over(self, span: Duration) -> Duration {
-        let nanos = span.as_nanos().saturating_mul(u128::from(self.ppm)) / 1_000_000;
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+        // in two parts, because a division of 128 bits is slow
+        let ppm = u64::from(self.ppm);
+        let of_seconds = span.as_secs().saturating_mul(ppm * 1_000);
+        let of_rest = u64::from(span.subsec_nanos()) * ppm / 1_000_000;
+        Duration::from_nanos(of_seconds.saturating_add(of_rest))
     }
 
     /// How long a lease may last on a server with a slow clock.
@@ -239,6 +242,22 @@ mod tests {
 
     fn ttl(millis: u64) -> Ttl {
         Ttl::new(Duration::from_millis(millis)).unwrap_or(Ttl::MAX)
+    }
+
+    #[test]
+    fn drift_is_exact_for_any_span_and_rate() {
+        let spans = [0, 99, 100, 1_999_999_999, u64::MAX].map(Duration::from_nanos);
+        for span in spans.into_iter().chain([Duration::MAX]) {
+            for ppm in [0, 1, 10_000, u32::MAX] {
+                let exact = span.as_nanos() * u128::from(ppm) / 1_000_000;
+                let rate = Drift {
+                    ppm,
+                    ..Drift::DEFAULT
+                }
+                .rate_over(span);
+                assert_eq!(rate.as_nanos(), exact.min(u64::MAX.into()));
+            }
+        }
     }
 
     #[test]
