@@ -81,6 +81,8 @@ pub struct CoreClient {
     few_counters_until: Instant,
     /// Releases that are sent as one call.
     releases: Vec<Command>,
+    /// The last four bytes of the key of each of these releases. Keys often differ there, and a list of numbers is fast to search.
+    release_tails: Vec<u32>,
     /// The command that is being sent, encoded once for all its nodes.
     scratch: BytesMut,
 }
@@ -141,6 +143,7 @@ impl CoreClient {
             raises: Vec::new(),
             few_counters_until: Instant::ORIGIN,
             releases: Vec::new(),
+            release_tails: Vec::new(),
             scratch: BytesMut::new(),
             config,
         };
@@ -561,19 +564,20 @@ impl CoreClient {
             return;
         }
         let coalesces = command.is_coalescible_release();
-        // keys often differ only at their ends, so comparing the last bytes first saves most calls of `memcmp`
-        let last = command.keys.first().last();
-        let is_next = |it: &Command| it.keys.first().last() == last && it.keys == command.keys;
+        let tail = command.keys.first().last_chunk().copied();
+        let tail = tail.map_or(0, u32::from_le_bytes);
+        let has_same_key = |it: &Command| it.keys == command.keys;
         // the reply may be an array with a code for each release
         let most = MOST_RELEASES.min(self.config.limits.decoder.elements.saturating_sub(1));
         if coalesces && !goes_with(&self.releases, most)
             || command.keys.are_several()
-            || self.releases.iter().any(is_next)
+            || self.release_tails.contains(&tail) && self.releases.iter().any(has_same_key)
         {
             self.send_coalesced();
         }
         if coalesces {
             self.releases.push(command);
+            self.release_tails.push(tail);
         } else {
             // `TIME` and `SET` go before the `ZADD`, and every other command after it
             if !matches!(operation, Operation::Clock | Operation::Set) {
@@ -603,6 +607,7 @@ impl CoreClient {
         }
         self.releases = releases;
         self.releases.clear();
+        self.release_tails.clear();
     }
 
     fn send_raises(&mut self) {
