@@ -17,10 +17,17 @@ pub(crate) struct Timers {
     positions: Vec<u32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct HeapEntry {
     at: Instant,
     index: u32,
+}
+
+impl HeapEntry {
+    /// Orders by deadline, and then by index. Numbers are compared without a branch, which the processor could not predict.
+    fn rank(self) -> u128 {
+        u128::from(self.at.as_nanos()) << 64 | u128::from(self.index)
+    }
 }
 
 impl Timers {
@@ -86,22 +93,21 @@ impl Timers {
     /// Puts an entry into the heap, at `position` or where it belongs above or below.
     fn sift(&mut self, mut position: usize, entry: HeapEntry) {
         while let Some(parent) = position.checked_sub(1).map(|it| it / 2)
-            && let Some(above) = self.heap.get(parent).filter(|above| entry < **above)
+            && let Some(above) = self.heap.get(parent).filter(|it| entry.rank() < it.rank())
         {
             self.put(position, *above);
             position = parent;
         }
         loop {
             let left = 2 * position + 1;
-            let (child, below) = match self.heap.get(left..) {
-                Some([first, second, ..]) if second < first => (left + 1, *second),
-                Some([first, ..]) => (left, *first),
-                _ => break,
+            let child = match self.heap.get(left..) {
+                Some([first, second, ..]) => left + usize::from(second.rank() < first.rank()),
+                _ => left,
             };
-            if entry < below {
+            let Some(below) = self.heap.get(child).filter(|it| it.rank() < entry.rank()) else {
                 break;
-            }
-            self.put(position, below);
+            };
+            self.put(position, *below);
             position = child;
         }
         self.put(position, entry);
