@@ -317,7 +317,7 @@ impl Context {
         let mut release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
         // Send `EVAL`, not `EVALSHA`. After `NOSCRIPT`, the caller's next command would run before the release. And the client
         // never repeats a release that deletes a mark.
-        release.needs_eval = true;
+        release.sends_script = true;
         let id = self.add_release(release);
         self.send_release(id, self.nodes.connected, false);
         self.settle_release(id);
@@ -393,7 +393,9 @@ impl Context {
         command: CommandId,
         answer: Result<(ReleaseReply, AcquireReply), CommandError>,
     ) {
-        let id = command.release.unwrap_or(Id::NONE);
+        let Some(id) = command.release else {
+            return;
+        };
         let Some(release) = self.releases.get_mut(id) else {
             return;
         };

@@ -64,7 +64,7 @@ pub(crate) struct PendingRelease {
     /// wait on an old connection to such a node, the client sends the release again when `window` ends.
     may_overtake: NodeSet,
     /// Each node gets the text of the script, not only its digest.
-    pub(super) needs_eval: bool,
+    pub(super) sends_script: bool,
     /// Redirects between the nodes of a cluster.
     pub(crate) redirects: Redirects,
     pub(crate) released: NodeSet,
@@ -118,7 +118,7 @@ impl PendingRelease {
             retrying: NodeSet::EMPTY,
             in_doubt: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
-            needs_eval: false,
+            sends_script: false,
             redirects: Redirects::NONE,
             released: NodeSet::EMPTY,
             missing: NodeSet::EMPTY,
@@ -180,7 +180,7 @@ impl PendingRelease {
     ) {
         let to = self.note_sent(now, nodes);
         let successor = self.successor.take().map(|it| *it);
-        let use_eval = use_eval || self.needs_eval;
+        let use_eval = use_eval || self.sends_script;
         let command = |sender, to, instruction| Command {
             asking: self.redirects.asking,
             ..Command::new((sender, 0), to, self.keys.clone(), instruction).with_eval(use_eval)
