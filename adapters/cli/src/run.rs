@@ -155,7 +155,7 @@ async fn session(
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
-    let patience = replication.map_or(CLOSE, |it| CLOSE.max(2 * it.timeout));
+    let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
     let acquiring = acquire(args, keys, &clients, job.as_ref(), &mut supervisor, report);
     let guard = match acquiring.await {
         Ok(Granted::Lock(guard)) => guard,

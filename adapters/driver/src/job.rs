@@ -18,8 +18,8 @@ use crate::guard::{Guard, LostFuture, Release};
 use crate::request::{Request, invalid};
 use crate::runtime::{Runtime, within};
 
-/// The longest pause between two checks of a job that another host runs. It also limits the time of one check and, usually, of
-/// the first try for the lock.
+/// The longest pause between two checks of a job that another host runs. Without replicas, it also limits the time of one check,
+/// and of the first try for the lock.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long after the end of its job a host tries to read the mark.
@@ -248,7 +248,8 @@ impl Job {
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
-    /// before it gives up. With a `patience` of zero, it takes as long as a single try: up to 5 s by default.
+    /// before it gives up. With replicas, each of these two looks may also take [`Replication::longest_delay`]. With a `patience`
+    /// of zero, it takes as long as a single try: up to 5 s by default.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
     /// [`wait_while_running`](Self::wait_while_running).
@@ -318,6 +319,12 @@ impl Job {
         self.request.handle.state.config.replication
     }
 
+    /// How long a healthy node may delay an answer because of its replicas.
+    fn replica_delay(&self) -> Duration {
+        let replication = self.replication();
+        replication.map_or(Duration::ZERO, Replication::longest_delay)
+    }
+
     /// The pause between two looks for the mark. It is short enough to see each mark before it expires.
     fn step(&self) -> Duration {
         match self.done_for {
@@ -365,11 +372,8 @@ impl Job {
         if patience.is_zero() {
             return once.await;
         }
-        // A grant that waits for disks gets more time, but only as long as the shortest mark of another host lasts.
-        let disks = self
-            .replication()
-            .map_or(Duration::ZERO, Replication::disk_delay);
-        let span = PATIENCE.max(disks.min(self.shortest_mark()));
+        // A grant that waits for replicas gets more time, but only as long as the shortest mark of another host lasts.
+        let span = PATIENCE.max(self.replica_delay().min(self.shortest_mark()));
         if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
         }
@@ -411,7 +415,7 @@ impl Job {
         let runtime = self.runtime();
         let mut is_first = true;
         loop {
-            let status = self.status(InspectFor::Mark).await;
+            let status = self.status(PATIENCE).await;
             let answers = status
                 .iter()
                 .flat_map(|it| &it.nodes)
@@ -440,11 +444,11 @@ impl Job {
         self.request.handle.state.now()
     }
 
-    /// What the nodes store for the job, if they answer in time.
-    async fn status(&self, purpose: InspectFor) -> Option<LockStatus> {
+    /// What the nodes store for the job, if they answer within `limit`.
+    async fn status(&self, limit: Duration) -> Option<LockStatus> {
         let (client, keys) = (self.request.client(), self.request.keys().ok()?);
-        let status = client.inspect_for(keys.first().clone(), purpose);
-        self.within(PATIENCE, status).await?.ok()
+        let status = client.inspect_for(keys.first().clone(), InspectFor::Mark);
+        self.within(limit, status).await?.ok()
     }
 
     /// Reads the mark from the nodes. If only some nodes have it, that read waits for the slowest node, which may be frozen. So
@@ -459,8 +463,7 @@ impl Job {
             while !self.request.handle.state.lock().ended {
                 runtime.timer(at).await;
                 at = runtime.now() + self.step();
-                let status = self.within(self.step(), self.status(InspectFor::Mark));
-                if let Some(status) = status.await.flatten()
+                if let Some(status) = self.status(self.step()).await
                     && matches!(status.holder, Holder::Done(_))
                 {
                     return Some(status);
@@ -468,7 +471,7 @@ impl Job {
             }
             None
         });
-        let first = Box::pin(self.status(InspectFor::Mark));
+        let first = Box::pin(self.status(PATIENCE + self.replica_delay()));
         select(first, done).await.factor_first().0
     }
 }

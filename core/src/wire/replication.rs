@@ -80,11 +80,11 @@ impl Replication {
         })
     }
 
-    /// How long the answer of a healthy node may take because of its disks. A command may wait behind the `WAITAOF` of other
-    /// locks, and then for its own. Zero without `fsync`.
+    /// How long a healthy node may delay an answer because of its replicas: twice the `timeout`. Each `WAIT` blocks the
+    /// connection, and a client has up to two of them pending.
     #[must_use]
-    pub const fn disk_delay(self) -> Duration {
-        self.timeout.saturating_mul(if self.fsync { 2 } else { 0 })
+    pub const fn longest_delay(self) -> Duration {
+        self.timeout.saturating_mul(2)
     }
 
     /// Appends `WAIT` or `WAITAOF`, which asks how many replicas have all earlier commands.

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
+use quorlock_tests::proxy::{Direction, Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
@@ -515,6 +516,45 @@ fn a_host_that_gives_up_waits_until_its_release_has_passed_the_wait_for_replicas
         0
     );
     assert_empty(&fleet);
+}
+
+/// Each further try would wait behind the `WAIT` of the first one.
+#[test]
+fn a_job_does_not_abandon_a_try_that_waits_for_a_slow_replica() {
+    let _turn = turn::take();
+    let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+    let proxy = Proxy::start(fleet[0].address());
+    replicas[0].follow_at(proxy.address());
+    let options = ["--replicas=1", "--replica-timeout=4s", "--wait=3s"];
+    // a new replica may need a second to get its first write
+    let warm = run_script(&fleet, &marks, &options, "true").finish();
+    assert_eq!(warm.code(), 0, "{}", warm.stderr);
+    proxy.switch(
+        Direction::ToClient,
+        Link::Delay(Duration::from_millis(1_400)),
+    );
+    let options = [&options[..], &["--every=1h", "--json"]].concat();
+    let ran = run_script(&fleet, &marks, &options, "true").finish();
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+    assert!(ran.event("acquired")["waited_ms"].as_f64() < Some(2_700.0));
+}
+
+/// The node refuses the lock at once, but the look for the mark comes behind the `WAIT` of that try.
+#[test]
+fn a_host_sees_the_mark_although_the_replica_is_gone() {
+    let _turn = turn::take();
+    let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
+    assert_eq!(
+        run_script(&fleet, &marks, &["--every=1h"], "true")
+            .finish()
+            .code(),
+        0
+    );
+    replicas[0].follow(&fleet[0]);
+    replicas[0].kill();
+    let options = ["--every=1h", "--replicas=1", "--replica-timeout=2s", "-n"];
+    let skipped = run_script(&fleet, &marks, &options, "false").finish();
+    assert_eq!(skipped.code(), 0, "{}", skipped.stderr);
 }
 
 /// The primary has the mark, and its replica is frozen. Then the primary refuses to write the mark again.
