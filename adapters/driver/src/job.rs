@@ -413,9 +413,14 @@ impl Job {
             return false;
         }
         let runtime = self.runtime();
-        let mut is_first = true;
+        let (mut is_first, mut limit) = (true, PATIENCE);
         loop {
-            let status = self.status(PATIENCE).await;
+            let left = (ended + rest.min(OUTAGE)).saturating_duration_since(runtime.now());
+            let status = self.status(limit.min(left).max(PATIENCE)).await;
+            if status.is_none() {
+                // a slow node would also be too slow for the next look
+                limit = OUTAGE.min(2 * limit);
+            }
             let answers = status
                 .iter()
                 .flat_map(|it| &it.nodes)

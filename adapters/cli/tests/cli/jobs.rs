@@ -557,6 +557,25 @@ fn a_host_sees_the_mark_although_the_replica_is_gone() {
     assert_eq!(skipped.code(), 0, "{}", skipped.stderr);
 }
 
+#[test]
+fn a_mark_is_read_back_from_a_server_that_needs_over_a_second() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let proxy = Proxy::start(fleet[0].address());
+    let url = format!("redis://{}", proxy.address());
+    let mut command = run_on(&[url], &["--every=1h", "job", "sh", "-c", UNTIL_TOLD]);
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    marks.wait_for("running");
+    proxy.switch(
+        Direction::ToClient,
+        Link::Delay(Duration::from_millis(1_200)),
+    );
+    fs::remove_file(marks.path("running")).unwrap();
+    let ran = running.finish();
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+}
+
 /// The primary has the mark, and its replica is frozen. Then the primary refuses to write the mark again.
 #[test]
 fn a_refused_repeat_does_not_replace_the_replica() {
