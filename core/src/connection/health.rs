@@ -383,7 +383,7 @@ impl Link {
         // a slow server that still answers is not silent, however old the next command is
         let silent_since = since.max(self.session.answered());
         let (stalled_at, cut_at) = (
-            since + self.stall_after(timing),
+            self.stalls_at(since, timing),
             silent_since + timing.stall_limit,
         );
         if cut_at <= now {
@@ -418,18 +418,22 @@ impl Link {
 
     /// Whether a stalled node has answered enough to be used again.
     pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
-        let is_recent = |at| at + self.stall_after(timing) > now;
+        let is_recent = |sent| self.stalls_at(sent, timing) > now;
         self.phase == LinkPhase::Stalled && self.session.waiting_since().is_none_or(is_recent)
     }
 
-    /// How long an answer may take. A node that waits for its replicas may use all of the time that it was given, and its answer
-    /// must still arrive.
-    fn stall_after(&self, timing: &Timing) -> Duration {
-        if self.deferred.pending_waits > 0 {
-            let waited = self.replicas_take.saturating_add(timing.stall_after / 4);
-            timing.stall_after.max(waited)
-        } else {
-            timing.stall_after
+    /// When a command that was `sent` at this time is overdue. A node that waits for its replicas may use all of the time that it
+    /// was given, and its answer must still arrive.
+    fn stalls_at(&self, sent: Instant, timing: &Timing) -> Instant {
+        let usual = sent + timing.stall_after;
+        if self.deferred.pending_waits == 0 {
+            return usual;
         }
+        // this `WAIT` may have begun only with the answer to an earlier one
+        let began = self
+            .session
+            .answered()
+            .clamp(sent, sent + self.replicas_take);
+        usual.max(began + self.replicas_take + timing.stall_after / 4)
     }
 }

@@ -854,3 +854,22 @@ fn a_node_that_waits_for_its_replica_again_is_not_called_silent() {
     let problem = Problem::TooFewReplicas { got: 0, wanted: 1 };
     assert_eq!(failed.problems, [(node(0), problem)]);
 }
+
+/// The replica is gone. The second `WAIT` begins only when the first one has ended.
+#[test]
+fn a_node_is_not_silent_while_it_executes_two_waits() {
+    let mut wire = with_patient_node();
+    for key in ["one", "other"] {
+        let request = AcquireRequest::new(key, Ttl::from_millis(10_000));
+        wire.client.acquire(wire.now, request).unwrap();
+    }
+    wire.sent();
+    wire.receive(DONE);
+    wire.to(at(4_000));
+    wire.receive(&[":0\r\n", DONE].concat());
+    for (now, problem) in [(8_249, None), (8_250, Some(Problem::Silent))] {
+        wire.sent();
+        wire.to(at(now));
+        assert_eq!(wire.client.problem(wire.now, node(0)), problem);
+    }
+}
