@@ -608,6 +608,9 @@ fn a_primary_that_the_client_has_left_is_not_suspected_of_tls() {
     let sentinel = sentinel_of(&old, 1, &plain);
     old.pause();
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    wait_until("the client has reached the sentinel", || {
+        sentinel.info("clients", "connected_clients") != "1"
+    });
     thread::sleep(Duration::from_millis(300));
     announce(&mut Connection::to(&sentinel), &new);
     let problem = problem_with(&client, "a new primary");
@@ -617,6 +620,7 @@ fn a_primary_that_the_client_has_left_is_not_suspected_of_tls() {
 /// The node has the name of its first sentinel, which is healthy.
 #[test]
 fn the_error_names_a_primary_that_hangs_up() {
+    let _turn = turn::take();
     let primary = Server::start(&Options::new());
     let proxy = Proxy::start(primary.address());
     let monitor = format!(

@@ -536,7 +536,7 @@ fn a_job_does_not_abandon_a_try_that_waits_for_a_slow_replica() {
     let options = [&options[..], &["--every=1h", "--json"]].concat();
     let ran = run_script(&fleet, &marks, &options, "true").finish();
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
-    assert!(ran.event("acquired")["waited_ms"].as_f64() < Some(2_700.0));
+    assert!(ran.event("acquired")["waited_ms"].as_f64().unwrap() < 2_700.0);
 }
 
 /// The node refuses the lock at once, but the look for the mark comes behind the `WAIT` of that try.
