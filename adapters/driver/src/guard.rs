@@ -78,8 +78,9 @@ impl Guard {
     }
 
     /// Releases the lock, and returns the result as soon as enough nodes have answered. Slow nodes can delay it by
-    /// [`Timing::release_timeout`](quorlock_core::Timing::release_timeout). If this future is dropped, the release goes on
-    /// in the background. If the release is delayed or refused until the lease ends, the verdict may be
+    /// [`Timing::release_timeout`](quorlock_core::Timing::release_timeout), or by
+    /// [`Replication::longest_delay`](quorlock_core::Replication::longest_delay) if that is longer. If this future is dropped,
+    /// the release goes on in the background. If the release is delayed or refused until the lease ends, the verdict may be
     /// [`ExpiredEarlier`](Verdict::ExpiredEarlier) although this was called in time. Then [`Release::lost`] is `None`.
     pub async fn release(mut self) -> Release {
         self.handle.state.submit(Submission::Release(self.end()));

@@ -248,7 +248,7 @@ impl Job {
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
-    /// before it gives up. With replicas, each of these two looks may also take [`Replication::longest_delay`]. With a `patience`
+    /// before it gives up. With replicas, add up to twice [`Replication::longest_delay`]. With a `patience`
     /// of zero, it takes as long as a single try: up to 5 s by default.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use

@@ -277,8 +277,8 @@ impl CoreClient {
         }
     }
 
-    /// Like [`handle_disconnected`](Self::handle_disconnected), if the caller has closed the connection because the node has moved
-    /// to another server. Events do not suggest that the former server has hung up.
+    /// Call this instead of [`handle_disconnected`](Self::handle_disconnected) if you have closed the connection because the node
+    /// has moved to another server. Then events do not suggest that the former server has hung up.
     pub fn handle_moved(&mut self, now: Instant, conn: Conn, reason: &str) {
         self.locks.advance(now);
         if self.link(conn).is_some_and(|link| link.has_connection()) {
