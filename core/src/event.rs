@@ -13,7 +13,7 @@ use crate::time::Instant;
 use crate::token::FencingToken;
 use crate::util::slab::Id;
 use crate::wire::reply::{CommandError, StoredLock};
-use crate::wire::server_error::{ErrorKind, ServerError};
+use crate::wire::server_error::ServerError;
 
 /// The name of a lock, from [`acquire`](crate::CoreClient::acquire) to its last event. A name comes back only after four billion
 /// other locks.
@@ -396,20 +396,14 @@ pub enum Warning {
     /// The node has answered a request for a lock with this error, for example because it is full. The other nodes may grant all
     /// locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the connection.
     Refuses(ServerError),
-    /// The node has granted a lock, but too few replicas had it in time. This warning ends like [`Refuses`](Self::Refuses).
+    /// The node has written a lock or the mark of a job, but too few replicas had it in time. This warning ends like
+    /// [`Refuses`](Self::Refuses).
     TooFewReplicas {
-        /// The number of replicas that had the lock.
+        /// The number of replicas that had it.
         got: u32,
-        /// The number of replicas that a grant needs.
+        /// The number of replicas that must have it.
         wanted: u32,
     },
-}
-
-impl Warning {
-    /// Whether the same request may succeed later.
-    pub(crate) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Refuses(error) if error.kind() != ErrorKind::Transient)
-    }
 }
 
 impl fmt::Display for Warning {
@@ -427,7 +421,7 @@ impl fmt::Display for Warning {
             Self::TooFewReplicas { got, wanted } => {
                 return write!(
                     f,
-                    "only {got} of {wanted} replicas had a lock in time, so its grant did not count"
+                    "only {got} of {wanted} replicas have confirmed a write in time"
                 );
             }
         })

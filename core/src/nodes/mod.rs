@@ -341,7 +341,7 @@ impl Nodes {
     }
 
     /// Notes a vote of a node, with a warning if it has failed. Returns true if the node's warning begins or ends, or if it
-    /// changes between transient and permanent.
+    /// changes between a transient error, a permanent error and missing replicas.
     pub(crate) fn note_vote(
         &mut self,
         now: Instant,
@@ -351,14 +351,16 @@ impl Nodes {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
-        let is_transient =
-            |entry: &NodeEntry| entry.failed_vote.as_ref().map(|(it, _)| it.is_transient());
-        let before = is_transient(entry);
-        entry.failed_vote.take_if(|(_, at)| *at + CALM <= now);
         // a permanent error may concern only one key, so it must not hide that the server is full, for example
-        if let Some(failure) = failure
-            && (failure.is_transient() || is_transient(entry) != Some(true))
-        {
+        let weight = |warning: &Warning| match warning {
+            Warning::Refuses(error) if error.kind() == ErrorKind::Transient => 2,
+            Warning::TooFewReplicas { .. } => 1,
+            Warning::CannotKill | Warning::InCluster | Warning::Refuses(_) => 0,
+        };
+        let weight_of = |entry: &NodeEntry| entry.failed_vote.as_ref().map(|(it, _)| weight(it));
+        let before = weight_of(entry);
+        entry.failed_vote.take_if(|(_, at)| *at + CALM <= now);
+        if let Some(failure) = failure.filter(|it| Some(weight(it)) >= weight_of(entry)) {
             entry.failed_vote = Some((failure, now));
         }
         put(
@@ -366,7 +368,7 @@ impl Nodes {
             node,
             entry.failed_vote.is_some(),
         );
-        before != is_transient(entry)
+        before != weight_of(entry)
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quorlock_core::{
     AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, Ttl, Wait,
     commands::Operation,
-    event::{AcquireFailed, AcquireFailure, Verdict},
+    event::{AcquireFailed, AcquireFailure, Verdict, Warning},
     server::script,
 };
 use quorlock_resp::{Decoder, Value};
@@ -827,7 +827,7 @@ fn a_node_with_too_few_replicas_gets_one_warning() {
         }
         world.run_to(time);
     }
-    let words = "only 0 of 1 replicas had a lock in time, so its grant did not count";
+    let words = "only 0 of 1 replicas have confirmed a write in time";
     assert_eq!(warnings, [words]);
 }
 
@@ -872,4 +872,29 @@ fn a_node_is_not_silent_while_it_executes_two_waits() {
         wire.to(at(now));
         assert_eq!(wire.client.problem(wire.now, node(0)), problem);
     }
+}
+
+/// One `WAIT` is late, and then the node is full. Further late ones must not make the warning change back and forth.
+#[test]
+fn missing_replicas_do_not_hide_that_a_node_is_full() {
+    let mut world = World::new(1);
+    let mut warnings = Vec::new();
+    for (key, said) in [("a", short()), ("b", failed("OOM no")), ("c", short())] {
+        world.acquire_key(key, Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.answer(0, &acquire, said);
+        while let Some(release) = world.next_command() {
+            world.answer(0, &release, Said::Missing);
+        }
+        while let Some(event) = world.poll_event() {
+            if let Event::Node(change) = event {
+                warnings.extend(change.warning);
+            }
+        }
+    }
+    let are_right = matches!(
+        warnings[..],
+        [Warning::TooFewReplicas { .. }, Warning::Refuses(_)]
+    );
+    assert!(are_right, "{warnings:?}");
 }
