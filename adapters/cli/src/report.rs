@@ -365,7 +365,7 @@ pub(crate) fn warning(text: &str, is_urgent: bool) -> Line {
 
 /// A duration as JSON has it: in milliseconds, with a fraction.
 pub(crate) fn millis(span: Duration) -> f64 {
-    span.as_secs_f64() * 1e3
+    span.div_duration_f64(Duration::from_millis(1))
 }
 
 /// The Unix time in milliseconds, `span` from now.
@@ -648,6 +648,14 @@ mod tests {
                 line.ends_with("held the lock while the command ran"),
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn whole_milliseconds_have_no_rounding_error() {
+        for whole in 0..5_000 {
+            let shown = millis(Duration::from_millis(whole)).to_string();
+            assert_eq!(shown, whole.to_string());
         }
     }
 
