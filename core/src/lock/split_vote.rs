@@ -216,7 +216,7 @@ pub(super) fn nodes_to_skip(
 fn may_wait_for_replicas(cx: &Context, round: &Round) -> bool {
     cx.config.replication.is_some_and(|it| {
         let half = round.ends.duration_since(round.started) / 2;
-        cx.now < round.started + half.min(it.timeout * 2)
+        cx.now < round.started + half.min(it.longest_delay())
     })
 }
 
