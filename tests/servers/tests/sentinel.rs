@@ -434,12 +434,7 @@ fn a_sentinel_that_has_answered_before_is_not_suspected_of_tls() {
     smol::block_on(lock_on(&client, &primary));
     sentinel.kill();
     primary.kill();
-    let about_sentinel = |_| {
-        thread::sleep(Duration::from_millis(20));
-        let problem = client.nodes().pop()?.problem?.to_string();
-        Some(problem).filter(|it| it.contains(&format!("sentinel {}: ", proxy.address())))
-    };
-    let problem = (0..500).find_map(about_sentinel).unwrap();
+    let problem = problem_with(&client, &format!("sentinel {}: ", proxy.address()));
     assert!(problem.contains("it hung up"), "{problem}");
     assert!(!problem.contains("TLS"), "{problem}");
 }
