@@ -380,8 +380,8 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
             None,
         ) if *left > 2 * args.nodes.max_ttl.as_duration() => {
             format!(
-                "{error}. It stays blocked much longer than --max-ttl: the key may be the mark of a job, or the clock of a server \
-                 was set back. See `quorlock status`"
+                "{error}. The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was \
+                 set back. See `quorlock status`"
             )
         }
         _ => error.to_string(),

@@ -269,8 +269,10 @@ impl Refusal {
         let has = |is_kind: fn(&Problem) -> bool| self.problems.iter().any(|(_, it)| is_kind(it));
         let is_only_queued = has(|it| matches!(it, Problem::NotNext(_)))
             && !has(|it| matches!(it, Problem::Held(_)));
-        match free_in {
-            _ if self.had_ticket => "the ticket was used, or its lease has ended".to_owned(),
+        let why = match free_in {
+            _ if self.had_ticket => {
+                return "the ticket was used, or its lease has ended".to_owned();
+            }
             _ if is_only_queued => {
                 "it is free, but another client is ahead in its queue".to_owned()
             }
@@ -282,6 +284,12 @@ impl Refusal {
                 format!("{client} client holds it without a time limit")
             }
             None => format!("{client} client holds it"),
+        };
+        match self.needed_quarantine() {
+            Some(Quarantine { left, .. }) if free_in.is_none_or(|span| left < span) => {
+                format!("{why}; it may be free when a quarantine ends in {left:.1?}")
+            }
+            _ => why,
         }
     }
 
@@ -291,6 +299,20 @@ impl Refusal {
             return "the job may be done, but too few nodes have answered in time to know that"
                 .to_owned();
         }
+        let Some(Quarantine { cause, left }) = self.needed_quarantine() else {
+            return "too few nodes can be used".to_owned();
+        };
+        // each new client starts a quarantine for a wrong clock again
+        let advice = if let QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack = cause {
+            "check the clocks of the servers".to_owned()
+        } else {
+            format!("try again in {left:.1?}")
+        };
+        format!("a quorum needs a node that is in quarantine: {advice}, or wait longer")
+    }
+
+    /// The quarantine after which a quorum of nodes has no problem. `None` if the end of no quarantine changes that.
+    fn needed_quarantine(&self) -> Option<Quarantine> {
         let mut quarantines = Vec::new();
         for (_, problem) in &self.problems {
             if let Problem::Quarantined(quarantine) = problem {
@@ -300,18 +322,7 @@ impl Refusal {
         quarantines.sort_unstable_by_key(|it| it.left);
         let willing = self.nodes.saturating_sub(self.problems.len());
         let missing = self.needed.saturating_sub(willing);
-        let last_needed = missing.checked_sub(1).and_then(|it| quarantines.get(it));
-        match last_needed {
-            // each new client starts such a quarantine again
-            Some(Quarantine { cause: QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack, .. }) => {
-                "the nodes answer, but too many are in quarantine: check their clocks, or wait longer".to_owned()
-            }
-            Some(Quarantine { left, .. }) => format!(
-                "the nodes answer, but too many are in quarantine: try again in {left:.1?}, or wait \
-                 longer"
-            ),
-            None => "too few nodes can be used".to_owned(),
-        }
+        quarantines.get(missing.checked_sub(1)?).copied()
     }
 }
 
@@ -375,9 +386,12 @@ mod tests {
             left: Duration::from_secs(10),
         });
         for (problems, words) in [
-            (vec![skewed, Problem::Silent], "check their clocks"),
+            (vec![skewed, Problem::Silent], "check the clocks"),
             (vec![quarantined(9), quarantined(4)], "try again in 4.0s"),
-            (vec![quarantined(9), Problem::Silent], "try again in 9.0s"),
+            (
+                vec![quarantined(9), Problem::Silent],
+                "): a quorum needs a node that is in quarantine: try again in 9.0s",
+            ),
             (
                 vec![Problem::Silent, Problem::Silent],
                 ": too few nodes can be used",
@@ -387,6 +401,26 @@ mod tests {
             let error = AcquireError::Unreachable { refusal }.to_string();
             assert!(error.contains(words), "{error}");
         }
+    }
+
+    /// One of three nodes has a leftover key. The lock is free as soon as the two others vote.
+    #[test]
+    fn a_quarantine_that_ends_before_the_other_key_is_named() {
+        let seconds = Duration::from_secs;
+        let text = |key_ends_in, others: &[Problem]| {
+            let cause = QuarantineCause::Restarted(seconds(1));
+            let left = seconds(8);
+            let problems = [
+                Problem::Held(key_ends_in),
+                Problem::Quarantined(Quarantine { cause, left }),
+            ];
+            refusal_with([&problems, others].concat()).why_contended(key_ends_in)
+        };
+        let hint = "it may be free when a quarantine ends in 8.0s";
+        assert!(text(Some(seconds(1_800)), &[]).ends_with(hint));
+        assert!(text(None, &[]).ends_with(hint));
+        assert!(!text(Some(seconds(3)), &[]).contains("quarantine"));
+        assert!(!text(None, &[Problem::Held(None)]).contains("quarantine"));
     }
 
     #[test]
