@@ -224,7 +224,7 @@ async fn session(
         )),
         None if is_unmarked => Err(Failed::new(
             Exit::LOST,
-            "the job is done, but too few nodes or replicas have recorded that: another host may do it again",
+            "the job is done, but too few nodes or replicas have confirmed that: another host may do it again",
         )),
         None => Ok(Exit::of_child(status)),
     }

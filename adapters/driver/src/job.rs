@@ -426,6 +426,7 @@ impl Job {
                 .flat_map(|it| &it.nodes)
                 .flat_map(|(_, it)| it);
             let unmarked = answers.filter(|it| !it.is_mark()).count();
+            let is_refused = status.as_ref().is_some_and(|it| self.may_not_read(it));
             let holder = status.map_or(Holder::Unknown, |it| it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
             // a very short mark may be gone before the first answer
@@ -437,11 +438,24 @@ impl Job {
             // if a quorum lacks the mark, a later look could only find that of a second run
             let is_known =
                 holder != Holder::Unknown || unmarked >= self.request.client().votes_needed();
-            if is_known || !has_time || self.request.handle.state.lock().ended {
+            if is_known || is_refused || !has_time || self.request.handle.state.lock().ended {
                 return false;
             }
             runtime.timer(runtime.now() + PAUSE).await;
         }
+    }
+
+    /// Whether too many nodes refuse permanently to show the mark.
+    fn may_not_read(&self, status: &LockStatus) -> bool {
+        let problems = status.nodes.iter().filter_map(unread);
+        let refusing = problems.filter(|(_, problem)| problem.is_permanent());
+        refusing.count() >= self.blocking(status)
+    }
+
+    /// This many marks block the lock. They need not be a quorum: two of four nodes are enough.
+    fn blocking(&self, status: &LockStatus) -> usize {
+        let needed = self.request.client().votes_needed();
+        status.nodes.len().saturating_sub(needed) + 1
     }
 
     /// The core's time. Marks expire while the machine is suspended, and the clock of the runtime may stop then.
@@ -554,16 +568,14 @@ impl WaitingHost<'_> {
             return Ok(None);
         };
         self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
-        // This many marks block the lock. They need not be a quorum: two of four nodes are enough.
-        let blocking = status.nodes.len().saturating_sub(client.votes_needed()) + 1;
+        let blocking = job.blocking(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();
         if let Some(left) = marks.iter().nth_back(blocking - 1) {
             return Ok(Some(*left));
         }
         let silent: Box<[_]> = status.nodes.iter().filter_map(unread).collect();
-        let refusing = silent.iter().filter(|(_, problem)| problem.is_permanent());
-        if refusing.count() >= blocking && !job.done_for.is_zero() {
+        if job.may_not_read(&status) && !job.done_for.is_zero() {
             let mut refusal = job.request.refusal_of(self.keys, self.waited());
             refusal.problems = silent;
             return Err(AcquireError::Rejected { refusal });

@@ -726,6 +726,19 @@ fn a_host_that_may_not_read_the_mark_of_a_job_does_not_wait_for_it() {
     assert!(refused.to_string().contains("NOPERM"), "{refused}");
 }
 
+/// The mark is written by `EVALSHA`, and read by `EVAL`.
+#[test]
+fn a_host_that_may_not_read_its_own_mark_says_so_at_once() {
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-eval"]);
+    let job = client(&fleet).job("job").every(Duration::from_hours(1));
+    let run = block_on(job.run(async { Ok::<_, ()>(Instant::now()) })).unwrap();
+    let JobRun::DoneUnmarked(done) = run else {
+        panic!("{run:?}")
+    };
+    assert!(done.elapsed() < Duration::from_secs(5));
+}
+
 #[test]
 fn a_host_without_patience_can_wait_while_the_job_runs() {
     let fleet = Fleet::start(1);
