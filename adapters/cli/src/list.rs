@@ -14,7 +14,7 @@ use crate::args::ListArgs;
 use crate::client::{AdminConnection, block_on};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{CLUSTER_DOWN, Holding, Observer, is_cluster_down, text};
+use crate::observer::{CLUSTER_DOWN, Holding, Observer, is_cluster_down, text, why_unknown};
 use crate::report::{Line, complain};
 
 /// How many keys a node looks at in one `SCAN`. Meanwhile it serves no other client.
@@ -103,8 +103,12 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                     }
                 }
             }
-            // ask once for all locks, because `CLIENT LIST` blocks a server with many clients
             let locks = held.iter().map(|(_, status)| status);
+            // one example is enough, because thousands of locks may have the same reason
+            if let Some(errors) = locks.clone().find_map(why_unknown) {
+                complain(format_args!("a lock could not be read: {errors}"));
+            }
+            // ask once for all locks, because `CLIENT LIST` blocks a server with many clients
             observer.find_holders(locks, Duration::MAX).await;
             for (key, status) in held {
                 found.push((key.clone(), observer.holding(&status), status.holder));

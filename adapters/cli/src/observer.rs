@@ -183,7 +183,9 @@ impl Observer {
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
     pub(crate) fn holding(&self, status: &LockStatus) -> Holding {
         let client = client_id(status).and_then(|id| self.names.get(&id)?.as_deref());
-        Holding::new(&status.holder, client)
+        let mut holding = Holding::new(&status.holder, client);
+        holding.fields = holding.fields.with("error", why_unknown(status));
+        holding
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the holders of
@@ -298,6 +300,16 @@ impl Observer {
             _ => None,
         }
     }
+}
+
+/// The errors of the nodes, if the state of a lock is unknown because of them.
+pub(crate) fn why_unknown(lock: &LockStatus) -> Option<String> {
+    let errors = lock.nodes.iter().filter_map(|(node, stored)| {
+        let error = stored.as_ref().err()?;
+        Some(format!("{node}: {error}"))
+    });
+    let errors: Vec<String> = errors.collect();
+    (lock.holder == Holder::Unknown && !errors.is_empty()).then(|| errors.join("; "))
 }
 
 /// The first digits of the owner that holds a lock.

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::time::{Instant, SystemTime};
 
 use humantime::format_rfc3339_seconds;
-use quorlock_tokio::{CommandError, Fencing, Holder, LockStatus};
+use quorlock_tokio::Fencing;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::tcgetwinsize;
 use tokio::time::sleep;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::args::LockArgs;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{Observer, client_id};
+use crate::observer::{Observer, client_id, why_unknown};
 use crate::report::{Fields, printable, unix_millis, written};
 
 /// The time between two requests to the nodes.
@@ -32,16 +32,6 @@ const COLUMNS: u16 = 80;
 
 /// Moves to the start of the line and clears it.
 const CLEAR: &str = "\r\x1b[K";
-
-/// Why the state of a lock is unknown.
-fn why_unknown(status: &LockStatus) -> Option<String> {
-    let error = |(node, stored): &(String, Result<_, CommandError>)| {
-        let error = stored.as_ref().err()?;
-        Some(format!("{node}: {error}"))
-    };
-    let errors: Vec<String> = status.nodes.iter().filter_map(error).collect();
-    (status.holder == Holder::Unknown).then(|| errors.join("; "))
-}
 
 /// Prints the holder of the lock, until it is interrupted or stdout is closed.
 pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
@@ -86,9 +76,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
-            let fields = Fields::of("at_ms", at_ms)
-                .and(lock.line(&args.key).fields)
-                .with("error", why_unknown(&status));
+            let fields = Fields::of("at_ms", at_ms).and(lock.line(&args.key).fields);
             text = format!("{fields}\n");
         } else if is_new {
             text.extend([&line, "\n"]);

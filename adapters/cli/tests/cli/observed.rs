@@ -388,6 +388,20 @@ fn a_lock_that_can_not_be_read_is_explained() {
     assert!(told["error"].as_str().unwrap().starts_with(&words));
 }
 
+#[test]
+fn the_list_says_why_a_lock_is_unknown() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let _holder = hold_as(&fleet[0], "billing", "a");
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-eval"]);
+    let words = format!("{}: NOPERM", fleet[0].address());
+    let text = list(&fleet, &[]);
+    assert_eq!(text.stdout, "`key`: unknown, too few nodes could be read\n");
+    assert!(text.stderr.contains(&words), "{}", text.stderr);
+    let json = &list(&fleet, &["--json"]).answers()[0];
+    assert!(json["error"].as_str().unwrap().starts_with(&words));
+}
+
 /// As in `quorlock watch key | head -n 1`.
 #[test]
 fn it_ends_when_its_reader_does() {
