@@ -315,7 +315,7 @@ pub(crate) enum Action {
     ///
     /// Only armed nodes vote. An armed node stores the run id of its server. A node that was restarted or emptied is no longer
     /// armed, and does not vote for --max-ttl: by then, all locks that it had granted have ended. Clients arm it again when they
-    /// connect. You must arm each database separately: if the URLs have /DB, arm each DB that has locks.
+    /// connect. If the URLs have /DB, run this command once for each DB that has locks.
     ///
     /// Exit status: 0 every node votes; 64 bad arguments; 69 a node can't be reached, or refuses; 75 a node is in quarantine.
     Arm(ArmArgs),

@@ -127,7 +127,8 @@ fn outcome(node: &str, reply: Result<ArmReply, String>, args: &ArmArgs) -> (Line
             (text, fields, Exit::NOT_YET)
         }
         Err(error) => {
-            let text = format!("not armed: {error}");
+            // the node may have executed the script, so it may be armed
+            let text = format!("failed: {error}");
             let fields = named("failed").with("error", error);
             (text, fields, Exit::UNAVAILABLE)
         }

@@ -65,6 +65,8 @@ fn a_server_that_is_given_twice_is_named_by_arm_and_status() {
     assert_eq!(armed.code(), 69, "{}", armed.stdout);
     let told = format!("is the same server as 127.0.0.1:{port}");
     assert!(armed.stdout.contains(&told), "{}", armed.stdout);
+    // the script has run in both databases
+    assert!(!armed.stdout.contains("not armed"), "{}", armed.stdout);
     // a server may vote in two shards, but only once in each
     let other = format!("other={}", urls[0]);
     for (count, code) in [(1, 0), (2, 69)] {
