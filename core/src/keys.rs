@@ -101,9 +101,13 @@ impl Deref for Keys {
 }
 
 impl fmt::Display for Keys {
-    /// The keys as text, with escapes for bytes that can't be printed: `` `invoice:1` + `stock:7` ``.
+    /// The keys as text, with escapes for bytes that can't be printed: `` `invoice:1` + `stock:7` ``. Shows eight keys and
+    /// counts the rest, so that they do not hide the end of a message.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, key) in self.iter().enumerate() {
+            if position == 8 {
+                return write!(f, " + {} more", self.len() - position);
+            }
             let plus = if position == 0 { "" } else { " + " };
             write!(f, "{plus}`")?;
             for chunk in key.utf8_chunks() {

@@ -55,6 +55,9 @@ fn far_too_many_keys_are_refused_at_once() {
     let refused = block_on(request.try_acquire()).unwrap_err();
     let took = began.elapsed();
     assert!(refused.is_final());
+    let words = refused.to_string();
+    assert!(words.len() < 300, "the keys hide the reason");
+    assert!(words.contains("` + 49992 more: 50000 keys are too many"));
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
 
