@@ -215,7 +215,7 @@ async fn session(
     let Ended::Held(status) = ended? else {
         return Ok(Exit::LOST);
     };
-    match release.parts.iter().find(|part| part.told.lost.is_some()) {
+    match release.lost {
         Some(Part { keys, .. }) => Err(Failed::new(
             Exit::LOST,
             format_args!(

@@ -204,8 +204,10 @@ impl Future for MultiLostFuture {
 /// The result of [`MultiGuard::release`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MultiRelease {
-    /// The worst verdict of all parts.
+    /// The worst verdict of all parts. It says whether the keys are free, and not whether the work was protected.
     pub verdict: Verdict<Instant>,
+    /// The first part that was lost before the release; see [`Release::lost`].
+    pub lost: Option<Part<Lost>>,
     /// The result of each part, in the order of the request.
     pub parts: Vec<Part<Release>>,
 }
@@ -215,6 +217,7 @@ impl MultiRelease {
         let verdicts = parts.iter().map(|part| part.told.verdict);
         Self {
             verdict: verdicts.fold(Verdict::Verified, worse),
+            lost: parts.iter().find_map(|it| Some(it.with(it.told.lost?))),
             parts,
         }
     }

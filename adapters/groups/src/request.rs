@@ -67,8 +67,8 @@ where
 /// let both = MultiRequest::new([eu.lock("account-7"), us.lock("account-12")]);
 /// let guard = both.acquire_within(Duration::from_secs(30)).await?;
 /// guard.run(async { /* .. */ }).await?; // stops the work if one of them is lost
-/// println!("{}", guard.release().await);
-/// # Ok(())
+/// let release = guard.release().await;
+/// release.lost.map_or(Ok(()), |lost| Err(lost.into())) // the release may show that a part was lost
 /// # }
 /// ```
 ///

@@ -93,8 +93,8 @@ impl Shards {
     /// let accounts = shards.lock_all(["account-7", "account-12"])?;
     /// let guard = accounts.acquire_within(Duration::from_secs(30)).await?;
     /// for (key, token) in guard.tokens() { /* .. */ }
-    /// println!("{}", guard.release().await);
-    /// # Ok(())
+    /// let release = guard.release().await;
+    /// release.lost.map_or(Ok(()), |lost| Err(lost.into())) // the release may show that a part was lost
     /// # }
     /// ```
     ///

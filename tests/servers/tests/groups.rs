@@ -13,6 +13,7 @@ use std::time::Instant;
 use futures_lite::future::{block_on, poll_once};
 use quorlock_driver::{AcquireError, Client, Holder};
 use quorlock_groups::MultiRequest;
+use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::servers::Fleet;
 
@@ -43,6 +44,18 @@ fn a_loss_during_the_last_step_of_the_work_is_reported() {
     // the work does not yield, and goes on until another guard has the key
     let work = async { block_on(us.lock("b").acquire()).unwrap() };
     let lost = block_on(guard.run(work)).unwrap_err();
+    assert_eq!(lost.keys.first(), "b");
+}
+
+#[test]
+fn a_release_names_the_part_that_was_lost() {
+    let fleets = [Fleet::start(1), Fleet::start(1)];
+    let [eu, us] = fleets.each_ref().map(client);
+    let both = || block_on(MultiRequest::new([eu.lock("a"), us.lock("b")]).acquire()).unwrap();
+    assert_eq!(block_on(both().release()).lost, None);
+    let guard = both();
+    Connection::to(&fleets[1][0]).call(&["DEL", "b"]);
+    let lost = block_on(guard.release()).lost.unwrap();
     assert_eq!(lost.keys.first(), "b");
 }
 
