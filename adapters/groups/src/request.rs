@@ -19,7 +19,8 @@ use crate::guard::MultiGuard;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Starts a request for one lock on all of `keys`, which may be in different hash slots of a Redis Cluster. The keys of a slot
-/// are one part of the lock, with their own token. Without a cluster, all keys are one part.
+/// are one part of the lock, with their own token. Without a cluster, all keys are one part. A part has at most
+/// [`Limits::keys`](quorlock_driver::Limits::keys) keys: 64 by default, and never more than 4,000.
 ///
 /// A lock of several keys has no [fair queue](quorlock_driver::Fairness). So with a fair client, the request fails if two keys are
 /// in the same part. In that case, give [`MultiRequest::new`] one request for each key.

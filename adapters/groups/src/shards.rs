@@ -100,7 +100,8 @@ impl Shards {
     ///
     /// # Errors
     /// The placement does not work for one of the keys. If there are no keys or one is there twice, acquiring the lock returns an
-    /// error. It also returns one if two keys are in the same part, and their client is fair; see [`lock_across`].
+    /// error. It also returns one if a part has too many keys, or if it has two keys and their client is fair; see
+    /// [`lock_across`].
     pub fn lock_all<I>(&self, keys: I) -> Result<MultiRequest, PlacementError>
     where
         I: IntoIterator,
