@@ -29,6 +29,9 @@
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
+//! - **If grants wait for replicas, `WAIT` blocks your connection**, and your own commands with it. Set `set_response_timeout`
+//!   above [`Replication::longest_delay`]. Otherwise a slow replica makes locks and your commands time out. With `fsync`, give the
+//!   locks a connection of their own.
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
 //! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms. So they rarely get a lock that
 //!   the tasks of another client want without a break. Use [`Fairness::QUEUE`] for such locks.
