@@ -83,6 +83,9 @@ fn a_frozen_server_does_not_set_the_pace_of_fifty_clients() {
 }
 
 /// Clients at different places: each connection has its own delay, from 1 to 5 ms.
+///
+/// All tries may fail if one node or link hangs for over 15 ms during a split vote, which can happen on a busy machine. So the
+/// test prints the errors of each key that no client got.
 #[test]
 fn one_of_five_single_tries_gets_the_lock() {
     const CLIENTS: usize = 5;
@@ -115,9 +118,9 @@ fn one_of_five_single_tries_gets_the_lock() {
                             smol::Timer::after(HOLD).await;
                             assert!(guard.is_held());
                             guard.release().await;
-                            1
+                            Ok(())
                         }
-                        Err(AcquireError::Contended { .. }) => 0,
+                        Err(error @ AcquireError::Contended { .. }) => Err(error),
                         Err(error) => panic!("{error}"),
                     }
                 })
@@ -131,7 +134,7 @@ fn one_of_five_single_tries_gets_the_lock() {
             won
         })
     };
-    let won: Vec<Vec<usize>> = thread::scope(|scope| {
+    let won: Vec<Vec<Result<(), AcquireError>>> = thread::scope(|scope| {
         let threads: Vec<_> = clients
             .iter()
             .enumerate()
@@ -139,8 +142,15 @@ fn one_of_five_single_tries_gets_the_lock() {
             .collect();
         threads.into_iter().map(|it| it.join().unwrap()).collect()
     });
-    let winners = (0..TIMES).map(|time| won.iter().map(|it| it[time]).sum::<usize>());
-    let winners: Vec<usize> = winners.collect();
+    let count_winners = |time: usize| {
+        let errors = won.iter().filter_map(|it| it[time].as_ref().err());
+        let winners = CLIENTS - errors.clone().count();
+        if winners == 0 {
+            errors.for_each(|error| println!("{error}"));
+        }
+        winners
+    };
+    let winners: Vec<usize> = (0..TIMES).map(count_winners).collect();
     let one = winners.iter().filter(|count| **count == 1).count();
     println!("one client got the lock in {one} of {TIMES} times");
     assert_eq!(one, TIMES, "{winners:?}");
