@@ -269,13 +269,13 @@ impl Refusal {
         let has = |is_kind: fn(&Problem) -> bool| self.problems.iter().any(|(_, it)| is_kind(it));
         let is_only_queued = has(|it| matches!(it, Problem::NotNext(_)))
             && !has(|it| matches!(it, Problem::Held(_)));
+        if self.had_ticket {
+            return "the ticket was used, or its lease has ended".to_owned();
+        }
+        if is_only_queued {
+            return "it is free, but another client is ahead in its queue".to_owned();
+        }
         let why = match free_in {
-            _ if self.had_ticket => {
-                return "the ticket was used, or its lease has ended".to_owned();
-            }
-            _ if is_only_queued => {
-                "it is free, but another client is ahead in its queue".to_owned()
-            }
             Some(span) => format!(
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
@@ -285,10 +285,11 @@ impl Refusal {
             }
             None => format!("{client} client holds it"),
         };
-        match self.needed_quarantine() {
-            Some(Quarantine { left, .. }) if free_in.is_none_or(|span| left < span) => {
-                format!("{why}; it may be free when a quarantine ends in {left:.1?}")
-            }
+        // a round ends as soon as it is lost, so the nodes without a problem may not have answered
+        match self.needed_quarantine().and_then(ends_in) {
+            Some(left) if free_in.is_none_or(|span| left < span) => format!(
+                "{why}; if no other node has its key, the lock is free when a quarantine ends in {left:.1?}"
+            ),
             _ => why,
         }
     }
@@ -299,14 +300,10 @@ impl Refusal {
             return "the job may be done, but too few nodes have answered in time to know that"
                 .to_owned();
         }
-        let Some(Quarantine { cause, left }) = self.needed_quarantine() else {
-            return "too few nodes can be used".to_owned();
-        };
-        // each new client starts a quarantine for a wrong clock again
-        let advice = if let QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack = cause {
-            "check the clocks of the servers".to_owned()
-        } else {
-            format!("try again in {left:.1?}")
+        let advice = match self.needed_quarantine().map(ends_in) {
+            Some(Some(left)) => format!("try again in {left:.1?}"),
+            Some(None) => "check the clocks of the servers".to_owned(),
+            None => return "too few nodes can be used".to_owned(),
         };
         format!("a quorum needs a node that is in quarantine: {advice}, or wait longer")
     }
@@ -324,6 +321,15 @@ impl Refusal {
         let missing = self.needed.saturating_sub(willing);
         quarantines.get(missing.checked_sub(1)?).copied()
     }
+}
+
+/// When a quarantine ends for a new client too. `None` after a wrong clock, because each new client starts that quarantine again.
+fn ends_in(Quarantine { cause, left }: Quarantine) -> Option<Duration> {
+    let is_clock = matches!(
+        cause,
+        QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack
+    );
+    (!is_clock).then_some(left)
 }
 
 impl fmt::Display for Refusal {
@@ -416,11 +422,24 @@ mod tests {
             ];
             refusal_with([&problems, others].concat()).why_contended(key_ends_in)
         };
-        let hint = "it may be free when a quarantine ends in 8.0s";
+        let hint = "if no other node has its key, the lock is free when a quarantine ends in 8.0s";
         assert!(text(Some(seconds(1_800)), &[]).ends_with(hint));
         assert!(text(None, &[]).ends_with(hint));
         assert!(!text(Some(seconds(3)), &[]).contains("quarantine"));
         assert!(!text(None, &[Problem::Held(None)]).contains("quarantine"));
+    }
+
+    #[test]
+    fn the_end_of_a_quarantine_does_not_help_against_a_queue_or_a_wrong_clock() {
+        let left = Duration::from_secs(8);
+        for (refused, cause) in [
+            (Problem::NotNext(left), QuarantineCause::NotArmed),
+            (Problem::Held(None), QuarantineCause::ClockSetBack),
+        ] {
+            let problems = vec![refused, Problem::Quarantined(Quarantine { cause, left })];
+            let text = refusal_with(problems).why_contended(None);
+            assert!(!text.contains("quarantine"), "{text}");
+        }
     }
 
     #[test]
