@@ -105,13 +105,15 @@ fn start(
         ));
     }
     // a file from Windows has a byte order mark and carriage returns, and text from a web page has other kinds of spaces
-    let is_damaged = |key: &Bytes| {
+    let is_damaged = |key: &&Bytes| {
         let text = String::from_utf8_lossy(key);
         text.trim() != text || text.contains(['\r', '\u{200b}', '\u{2060}', '\u{feff}'])
     };
-    if args.ticket.is_none() && keys.iter().any(is_damaged) {
+    if args.ticket.is_none()
+        && let Some(key) = keys.iter().find(is_damaged).cloned().map(Keys::from)
+    {
         return Err(Failed::usage(format_args!(
-            "lock {keys}: remove white space around the name and invisible characters in it, or other hosts may lock another key"
+            "lock {key}: remove white space around the name and invisible characters in it, or other hosts may lock another key"
         )));
     }
     let locked = match args.permits {

@@ -90,6 +90,10 @@ fn mistakes_that_would_go_unnoticed() {
     ] {
         refuses(&[], &["--embedded", "1", key, "true"], 64, &["white space"]);
     }
+    // a message shows only the first eight keys of a lock
+    let keys = ["1", "2", "3", "4", "5", "6", "7", "8", "9 "].map(|key| ["--key", key]);
+    let arguments = [&["--embedded", "1"], keys.as_flattened(), &["--", "true"]].concat();
+    refuses(&[], &arguments, 64, &["`9 `", "white space"]);
     refuses(
         &[],
         &[&["--every", "1M"], &plain[..]].concat(),
