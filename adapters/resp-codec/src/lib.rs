@@ -1,3 +1,5 @@
+//! The decoders and encoders of `quorlock-resp` as codecs for tokio.
+//!
 #![doc = include_str!("../README.md")]
 
 use core::mem;

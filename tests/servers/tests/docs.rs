@@ -203,7 +203,7 @@ fn every_test_that_the_page_names_exists() {
 }
 
 /// The packages in the map.
-const PACKAGES: [&str; 13] = [
+const PACKAGES: [&str; 14] = [
     "core",
     "resp",
     "adapters/driver",
@@ -212,6 +212,7 @@ const PACKAGES: [&str; 13] = [
     "adapters/blocking",
     "adapters/groups",
     "adapters/redis",
+    "adapters/resp-codec",
     "adapters/clock",
     "adapters/c",
     "adapters/cli",
