@@ -233,8 +233,8 @@ async fn session(
 }
 
 /// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so the seeds get little
-/// time: a sixteenth of `--wait`, but between 250 ms and a second. They never get more than a sixteenth of a ticket's lease, or of
-/// the time that a job's mark lasts.
+/// time: a sixteenth of `--wait`, but between 250 ms and a second. For a single try, they get a second. They never get more than a
+/// sixteenth of a ticket's lease, or of the time that a job's mark lasts.
 async fn check_seeds(
     args: &RunArgs,
     secrets: &Secrets,

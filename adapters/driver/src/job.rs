@@ -452,7 +452,7 @@ impl Job {
         refusing.count() >= self.blocking(status)
     }
 
-    /// This many marks block the lock. They need not be a quorum: two of four nodes are enough.
+    /// How many marks block the lock. They need not be a quorum: two of four nodes are enough.
     fn blocking(&self, status: &LockStatus) -> usize {
         let needed = self.request.client().votes_needed();
         status.nodes.len().saturating_sub(needed) + 1

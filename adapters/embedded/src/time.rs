@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_down_to_milliseconds_and_seconds() {
+    fn rounds_down_to_milliseconds() {
         let time = ServerTime::from_micros(1_999_999);
         assert_eq!(time.as_millis(), 1_999);
         assert_eq!(time.to_string(), "1.999999 s");
