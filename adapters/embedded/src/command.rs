@@ -282,7 +282,7 @@ pub(crate) fn info(call: &mut Call<'_>, wanted: &[Bytes]) -> CommandResult {
     };
     let node = &*call.node;
     // negative if the clock has stepped back since the start, as in Redis
-    let uptime = call.now.as_millis() / 1_000 - node.started.as_millis() / 1_000;
+    let uptime = call.now.as_secs() - node.started.as_secs();
     let is_first = u8::from(node.config.first_incarnation);
     let server: &[Field<'_>] = &[
         ("redis_version", &REDIS_VERSION),
@@ -493,7 +493,8 @@ pub(crate) fn keys(call: &mut Call<'_>, pattern: &Bytes) -> CommandResult {
     let all = pattern.as_ref() == b"*";
     let names = || call.node.store.names(call.session.database, call.now);
     // the node serves no other request during the search
-    if !all && names().map(Bytes::len).sum::<usize>() > (1 << 30) / pattern.len().max(1) {
+    let bytes = || names().map(Bytes::len).sum::<usize>();
+    if !all && bytes().saturating_mul(pattern.len()) > 1 << 30 {
         return Err(Failure::fixed("ERR the pattern is too long for these keys"));
     }
     let names = names().filter(|name| all || fits(pattern, name));

@@ -394,10 +394,15 @@ impl Outbox {
         if writer.is_none() {
             let outbox = Arc::clone(self);
             let name = format!("quorlock-embedded messages {id}");
-            let write = move || while outbox.await_output() && outbox.flush().is_ok() {};
-            *writer = thread::Builder::new().name(name).spawn(write).ok();
+            let thread = thread::Builder::new().name(name);
+            *writer = thread.spawn(move || outbox.write_until_end()).ok();
         }
         writer.is_some()
+    }
+
+    /// The second thread: writes until the connection ends.
+    fn write_until_end(&self) {
+        while self.await_output() && self.flush().is_ok() {}
     }
 
     /// Waits until there is something to write. False if the connection has ended.

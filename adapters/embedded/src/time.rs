@@ -67,6 +67,11 @@ impl ServerTime {
         // 2^53 µs are far below i64::MAX ms
         (self.0 / 1_000).cast_signed()
     }
+
+    /// Whole seconds since 1970-01-01 UTC.
+    pub(crate) const fn as_secs(self) -> i64 {
+        (self.0 / 1_000_000).cast_signed()
+    }
 }
 
 impl fmt::Display for ServerTime {
@@ -90,9 +95,9 @@ mod tests {
     }
 
     #[test]
-    fn rounds_down_to_milliseconds() {
+    fn rounds_down_to_milliseconds_and_seconds() {
         let time = ServerTime::from_micros(1_999_999);
-        assert_eq!(time.as_millis(), 1_999);
+        assert_eq!((time.as_millis(), time.as_secs()), (1_999, 1));
         assert_eq!(time.to_string(), "1.999999 s");
     }
 }
