@@ -304,12 +304,15 @@ impl Observer {
 
 /// The errors of the nodes, if the state of a lock is unknown because of them.
 pub(crate) fn why_unknown(lock: &LockStatus) -> Option<String> {
+    if lock.holder != Holder::Unknown {
+        return None;
+    }
     let errors = lock.nodes.iter().filter_map(|(node, stored)| {
         let error = stored.as_ref().err()?;
         Some(format!("{node}: {error}"))
     });
     let errors: Vec<String> = errors.collect();
-    (lock.holder == Holder::Unknown && !errors.is_empty()).then(|| errors.join("; "))
+    (!errors.is_empty()).then(|| errors.join("; "))
 }
 
 /// The first digits of the owner that holds a lock.
