@@ -73,7 +73,7 @@ use quorlock_resp::encode::{self, Protocol};
 use quorlock_resp::{DecodeLimits, Decoder, Frame};
 pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
-use redis::{Cmd, InfoDict, RedisResult, from_redis_value};
+use redis::{Cmd, InfoDict, RedisError, RedisResult, from_redis_value};
 use tokio::runtime::Handle;
 use tokio::task;
 
@@ -202,7 +202,7 @@ impl<C: Connection> Runtime for SharedConnections<C> {
             let _context = self.for_redis_rs.enter();
             asked.poll_unpin(cx)
         });
-        answer.await.map_err(io::Error::other)?;
+        answer.await.map_err(explained)?;
         let _context = self.for_redis_rs.enter();
         Ok(stream(connection))
     }
@@ -303,7 +303,7 @@ impl<C: Connection> Commands<C> {
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
-            let mut values = values.await.map_err(io::Error::other)?;
+            let mut values = values.await.map_err(explained)?;
             let counts = values.split_off(values.len().saturating_sub(waits));
             let mut values = values.into_iter();
             if let Some(first) = client_id {
@@ -409,6 +409,16 @@ impl<C: Connection> Stream for Commands<C> {
         }
         Poll::Ready(Ok(taken))
     }
+}
+
+/// Adds the settings of redis-rs to a timeout. Otherwise a user would look for the limit in [`Timing`].
+fn explained(error: RedisError) -> io::Error {
+    if !error.is_timeout() {
+        return io::Error::other(error);
+    }
+    io::Error::other(format!(
+        "{error} in redis-rs (if the server is only slow, raise set_response_timeout or set_connection_timeout)"
+    ))
 }
 
 /// The name and the arguments of a command.

@@ -521,7 +521,11 @@ fn commands_keep_their_order_on_a_crowded_connection() {
     });
 }
 
-quorlock_tests::on_each_make!(newer than Redis 7: bursts_of_grants_wait_for_a_replica);
+quorlock_tests::on_each_make!(
+    newer than Redis 7:
+    bursts_of_grants_wait_for_a_replica,
+    the_advised_settings_work_with_a_slow_disk,
+);
 
 /// If Valkey 9.1 reads a `WAIT` and half of a later command, it stops answering until further bytes arrive (valkey #4531).
 fn bursts_of_grants_wait_for_a_replica(plain: &Options) {
@@ -544,5 +548,47 @@ fn bursts_of_grants_wait_for_a_replica(plain: &Options) {
                 held.push(task.await.unwrap().unwrap());
             }
         }
+    });
+}
+
+/// The settings that `core/docs/replicas.md` advises. A grant takes up to a second, so the default limit of redis-rs is too short.
+fn the_advised_settings_work_with_a_slow_disk(plain: &Options) {
+    let _turn = quorlock_tests::turn::take();
+    let options = plain.clone().with_line("appendonly yes");
+    let options = options.with_line("appendfsync everysec");
+    let (primary, replica) = (Server::start(&options), Server::start(&options));
+    replica.follow(&primary);
+    let replication = Replication {
+        fsync: true,
+        timeout: Duration::from_millis(2_500),
+        ..Replication::new(1)
+    };
+    let patience = replication.longest_delay() + Duration::from_secs(1);
+    let config = ConnectionManagerConfig::new().set_response_timeout(Some(patience));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(primary.url()).unwrap();
+        let connection = client.get_connection_manager_with_config(config).await;
+        let builder = quorlock_redis::builder([("node", connection.unwrap())]).unwrap();
+        let builder = builder.restart_check(RestartCheck::Off);
+        let client = builder.replicas(replication).build().unwrap();
+        let guard = client.lock("k").acquire_within(Duration::from_secs(10));
+        let guard = guard.await.unwrap();
+        guard.extend(Duration::from_secs(10)).await.unwrap();
+        assert_eq!(guard.release().await.verdict, Verdict::Verified);
+    });
+}
+
+#[test]
+fn a_timeout_of_redis_rs_names_its_setting() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let nodes = [("node", client.get_connection_manager().await.unwrap())];
+        let client = quorlock_redis::builder(nodes).unwrap().build().unwrap();
+        client.ready(Duration::from_secs(5)).await.unwrap();
+        server.pause();
+        let lock = client.lock("k").acquire_within(Duration::from_secs(2));
+        let error = lock.await.unwrap_err().to_string();
+        assert!(error.contains("set_response_timeout"), "{error}");
     });
 }
