@@ -15,6 +15,7 @@ use quorlock_core::{
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, Lost, Refusal, RunError};
 use crate::guard::{Guard, LostFuture, Release};
+use crate::log;
 use crate::request::{Request, invalid};
 use crate::runtime::{Runtime, within};
 
@@ -405,7 +406,8 @@ impl Job {
 
     /// Whether enough nodes know that the job is done. `ended` is the time when the job ended. `rest` is the span that you passed
     /// to [`finish`](Guard::finish), and `release` is its result. If too few nodes answer, this asks again while the mark lasts,
-    /// for up to 10 s after `ended`. If `rest` is over when the first look ends, a verified release is enough.
+    /// for up to 10 s after `ended`. If `rest` is over when the first look ends, a verified release is enough. If the mark stays
+    /// unconfirmed, the log names the nodes that could not be read.
     pub async fn is_marked(&self, release: &Release, ended: Monotonic, rest: Duration) -> bool {
         // Without a verified release, the mark may be from a second run, or the replicas may lack it. After `close`, the release
         // is verified, but has left no mark.
@@ -427,7 +429,7 @@ impl Job {
                 .flat_map(|(_, it)| it);
             let unmarked = answers.filter(|it| !it.is_mark()).count();
             let is_refused = status.as_ref().is_some_and(|it| self.may_not_read(it));
-            let holder = status.map_or(Holder::Unknown, |it| it.holder);
+            let holder = status.as_ref().map_or(&Holder::Unknown, |it| &it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
             // a very short mark may be gone before the first answer
             if matches!(holder, Holder::Done(_)) || is_first && elapsed >= rest {
@@ -437,8 +439,12 @@ impl Job {
             let has_time = elapsed + PAUSE < rest && elapsed + PAUSE + PATIENCE < OUTAGE;
             // if a quorum lacks the mark, a later look could only find that of a second run
             let is_known =
-                holder != Holder::Unknown || unmarked >= self.request.client().votes_needed();
+                *holder != Holder::Unknown || unmarked >= self.request.client().votes_needed();
             if is_known || is_refused || !has_time || self.request.handle.state.lock().ended {
+                let nodes = status.iter().flat_map(|it| &it.nodes);
+                for (node, problem) in nodes.filter_map(unread) {
+                    log::unread_mark(&node, &problem);
+                }
                 return false;
             }
             runtime.timer(runtime.now() + PAUSE).await;

@@ -73,6 +73,11 @@ pub(crate) fn loss(keys: &Keys, cause: LostCause) {
     warn!(key = %keys, ?cause, "lock lost");
 }
 
+/// A job has succeeded, but its host can't confirm the mark on this node.
+pub(crate) fn unread_mark(node: &str, problem: &Problem) {
+    guarded(|| warn!(node, %problem, "the mark of the job can't be read"));
+}
+
 /// A connection has begun to fail to get new credentials.
 pub(crate) fn login_failed(error: &io::Error) {
     guarded(

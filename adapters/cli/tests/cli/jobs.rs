@@ -43,6 +43,16 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     }
 }
 
+/// The mark is written by `EVALSHA`, and read by `EVAL`.
+#[test]
+fn a_job_says_why_it_can_not_read_its_mark() {
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-eval"]);
+    let outcome = outcome(run_on(&fleet.urls(), &["--every", "1h", "key", "true"]));
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("'eval'"), "{}", outcome.stderr);
+}
+
 /// The node has never had the key, so the warning must not say that it keeps it.
 #[test]
 fn a_job_names_the_node_that_lacks_its_mark() {
