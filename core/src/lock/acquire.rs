@@ -352,7 +352,7 @@ impl Acquisition {
         self.state = State::Acquiring(round);
         self.ask(cx, round.asked.difference(served), false);
         if let Some(release) = release {
-            cx.send_release(release, cx.nodes.connected, false);
+            cx.send_release(release);
             cx.settle_release(release);
         }
         self.decide(cx)
@@ -369,7 +369,7 @@ impl Acquisition {
         };
         let is_fair_try = self.places.is_some() && self.request.wait == Wait::Try;
         if release.successor.is_some() || is_fair_try {
-            cx.send_release(id, round.asked, false);
+            cx.send_release_to(id, round.asked);
             return NodeSet::EMPTY;
         }
         let to = release.note_sent(cx.now, round.asked);

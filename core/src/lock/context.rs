@@ -287,7 +287,7 @@ impl Context {
     pub(crate) fn start_release(&mut self, release: PendingRelease) {
         let id = self.add_release(release);
         self.last_release = Some(id);
-        self.send_release(id, self.nodes.connected, false);
+        self.send_release(id);
         self.settle_release(id);
     }
 
@@ -319,7 +319,7 @@ impl Context {
         // never repeats a release that deletes a mark.
         release.sends_script = true;
         let id = self.add_release(release);
-        self.send_release(id, self.nodes.connected, false);
+        self.send_release(id);
         self.settle_release(id);
     }
 
@@ -358,10 +358,23 @@ impl Context {
         id
     }
 
-    /// Sends a release to those of `nodes` that have not been sent it yet.
-    pub(crate) fn send_release(&mut self, id: Id, nodes: NodeSet, use_eval: bool) {
+    /// Sends a release to the connected nodes that still need it.
+    pub(crate) fn send_release(&mut self, id: Id) {
+        self.send_release_to(id, self.nodes.connected);
+    }
+
+    /// Sends a release to those of `nodes` that still need it.
+    pub(crate) fn send_release_to(&mut self, id: Id, nodes: NodeSet) {
         if let Some(release) = self.releases.get_mut(id) {
-            release.send(id, self.now, nodes, use_eval, &mut self.commands);
+            release.send(id, self.now, nodes, false, &mut self.commands);
+        }
+    }
+
+    /// Sends a release again to a node that may not know its script.
+    fn resend_with_script(&mut self, id: Id, node: NodeId) {
+        let nodes = self.nodes.connected.intersection(node.into());
+        if let Some(release) = self.releases.get_mut(id) {
+            release.send(id, self.now, nodes, true, &mut self.commands);
         }
     }
 
@@ -379,7 +392,7 @@ impl Context {
             Ok(reply) => release.on_reply(self.now, &self.nodes, node, reply),
             Err(error) => {
                 if release.on_error(self.now, &mut self.nodes, node, command, &error) {
-                    self.send_release(id, self.nodes.connected.intersection(node.into()), true);
+                    self.resend_with_script(id, node);
                 }
             }
         }
@@ -404,13 +417,13 @@ impl Context {
                 HandoverResult::Executed => {
                     return self.on_release_answer(node, command, Ok(replies.0));
                 }
-                HandoverResult::KeyStays => self.send_release(id, self.nodes.connected, false),
+                HandoverResult::KeyStays => self.send_release(id),
                 HandoverResult::Unreplicated => {}
             },
             // the node has refused both parts, so it gets the release on its own, which it may accept
             Err(CommandError::Refused(error)) => {
                 release.on_handover_refused(self.now, &mut self.nodes, node, command, &error);
-                self.send_release(id, self.nodes.connected.intersection(node.into()), true);
+                self.resend_with_script(id, node);
             }
             Err(error) => return self.on_release_answer(node, command, Err(error)),
         }
@@ -422,7 +435,7 @@ impl Context {
         let release = self.releases.get_mut(id);
         if release.is_some_and(|release| release.end_pause(self.now)) {
             self.retarget_release(id);
-            self.send_release(id, self.nodes.connected, false);
+            self.send_release(id);
         }
         self.settle_release(id);
     }
@@ -452,7 +465,7 @@ impl Context {
     pub(crate) fn send_releases_to(&mut self, node: NodeId) {
         for id in self.releases.ids() {
             self.retarget_release(id);
-            self.send_release(id, node.into(), false);
+            self.send_release_to(id, node.into());
         }
     }
 
@@ -480,7 +493,7 @@ impl Context {
             release.redirects = Redirects::NONE;
             if release.targets != voters {
                 release.retarget(voters);
-                self.send_release(id, connected, false);
+                self.send_release(id);
             }
         }
     }
@@ -509,7 +522,7 @@ impl Context {
         if let Some(release) = release
             && release.redirect(self.now, node, to, connected)
         {
-            self.send_release(id, connected, false);
+            self.send_release(id);
         }
         self.settle_release(id);
     }
