@@ -223,11 +223,7 @@ impl Locks {
     /// # Errors
     /// The lock was not acquired, or it was released or cancelled.
     pub fn release(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
-        self.advance(now);
-        self.holding(lock.0, Lease::expire);
-        self.table.get(lock.0).lease.ok_or(UnknownLock)?;
-        self.end(lock.0, true, None);
-        Ok(())
+        self.finish(now, lock, Duration::ZERO)
     }
 
     /// Releases a lock because its job is done, and keeps all clients from acquiring it for `span` from now. `Released` follows.
