@@ -84,7 +84,7 @@ pub enum SessionError {
 const REMEMBERED_SERVERS: usize = 4;
 
 /// The id of a connection on its server, and the incarnation of that server.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     client_id: Option<i64>,
     run_id: Option<RunId>,
@@ -102,7 +102,8 @@ pub(crate) struct Needs {
 /// The handshake of one connection.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    identity: Identity,
+    /// The id of this connection on its server.
+    client_id: Option<i64>,
     pub(crate) info: ServerInfo,
     /// Whether the reply to `HELLO` has called the server a replica.
     is_replica: bool,
@@ -125,7 +126,7 @@ impl Handshake {
         }
         encode::command(out, &hello);
         Self {
-            identity: Identity::default(),
+            client_id: None,
             info: ServerInfo::default(),
             is_replica: false,
             needs,
@@ -166,7 +167,7 @@ impl Handshake {
                 self.authenticate(config, out);
             }
             (HandshakeStep::Auth, None) => self.send_setup(config, false, out),
-            (HandshakeStep::ClientId, None) => self.identity.client_id = integer(reply),
+            (HandshakeStep::ClientId, None) => self.client_id = integer(reply),
             (HandshakeStep::InfoMemory, None) if !config.accept_eviction => {
                 if let Some(policy) = eviction(info) {
                     return Err(SessionError::Evicts(printable(policy)));
@@ -182,7 +183,6 @@ impl Handshake {
             }
             (HandshakeStep::InfoServer, None) => {
                 self.info.read(info, sent, now);
-                self.identity.run_id = self.info.run_id;
                 // Redis 6.0, for example. The restart check needs a first reading of the clock to notice a jump.
                 if self.info.uptime.is_some() && self.info.clock.is_none() {
                     self.ask(out, HandshakeStep::Time, &[b"TIME"]);
@@ -247,8 +247,7 @@ impl Handshake {
             return Ok(false);
         }
         // the next connection needs both ids to end this one
-        let Identity { client_id, run_id } = self.identity;
-        self.info.can_kill &= client_id.is_some() && run_id.is_some();
+        self.info.can_kill &= self.client_id.is_some() && self.info.run_id.is_some();
         Ok(true)
     }
 
@@ -265,7 +264,7 @@ impl Handshake {
         if mode == Some(b"sentinel") {
             return Err(OtherServer::Sentinel);
         }
-        self.identity.client_id = field("id").and_then(integer);
+        self.client_id = field("id").and_then(integer);
         if word("server") == Some(b"valkey") {
             self.info.note_valkey_version(word("version"));
         }
@@ -331,7 +330,7 @@ impl Handshake {
     /// Ends the previous connection to this server. Skips this after a restart, because another connection may have the id now.
     /// Returns true if it has written a command.
     fn kill_old(&mut self, previous: &[Identity], out: &mut BytesMut) -> bool {
-        let is_here = |old: &&Identity| old.run_id.is_some() && old.run_id == self.identity.run_id;
+        let is_here = |old: &&Identity| old.run_id.is_some() && old.run_id == self.info.run_id;
         let Some(id) = previous.iter().find(is_here).and_then(|it| it.client_id) else {
             return false;
         };
@@ -343,8 +342,9 @@ impl Handshake {
 
     /// Call this when the handshake is complete. Adds this connection to those that a later handshake may have to end.
     pub(crate) fn remember(&self, connections: &mut Vec<Identity>) {
-        connections.retain(|old| old.run_id != self.identity.run_id);
-        connections.insert(0, self.identity);
+        let (client_id, run_id) = (self.client_id, self.info.run_id);
+        connections.retain(|old| old.run_id != run_id);
+        connections.insert(0, Identity { client_id, run_id });
         connections.truncate(REMEMBERED_SERVERS);
     }
 

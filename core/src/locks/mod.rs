@@ -589,7 +589,7 @@ impl Locks {
             RoundAnswer::RaiseCounter(Ok(_))
             | RoundAnswer::Script(Ok(_))
             | RoundAnswer::Set(Ok(_)) => {
-                if self.cx.nodes.with_failed_vote.contains(node) {
+                if self.cx.nodes.has_failed_vote(node) {
                     self.cx.watch_failures(node, None);
                 }
             }

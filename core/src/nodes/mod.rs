@@ -85,8 +85,6 @@ pub(crate) struct Nodes {
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
     missed_round_at: Instant,
-    /// Nodes that may have a [`failed_vote`](NodeEntry::failed_vote).
-    pub(crate) with_failed_vote: NodeSet,
     entries: Vec<NodeEntry>,
     /// When a quarantine ends, or when a node is asked again whether it is armed.
     pub(crate) timers: Timers,
@@ -363,12 +361,13 @@ impl Nodes {
         if let Some(failure) = failure.filter(|it| Some(weight(it)) >= weight_of(entry)) {
             entry.failed_vote = Some((failure, now));
         }
-        put(
-            &mut self.with_failed_vote,
-            node,
-            entry.failed_vote.is_some(),
-        );
         before != weight_of(entry)
+    }
+
+    /// Whether a node has a warning about a failed vote.
+    pub(crate) fn has_failed_vote(&self, node: NodeId) -> bool {
+        let entry = self.entries.get(node.index());
+        entry.is_some_and(|it| it.failed_vote.is_some())
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.
