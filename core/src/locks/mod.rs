@@ -614,8 +614,7 @@ impl Locks {
         match next {
             Next::Failed => self.on_failed(id),
             Next::FailQueued(reason) => {
-                self.queues
-                    .report_failure(&self.table, &self.latches, &mut self.cx, id, reason);
+                self.report_failure(id, reason);
                 self.on_failed(id);
             }
             Next::Granted(validity) => {

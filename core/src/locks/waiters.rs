@@ -1,12 +1,9 @@
 //! Lets the locks of one client get a key one after another.
 
 use super::Locks;
-use super::key_queue::{KeyQueues, queue_name};
-use super::latches::Latches;
-use super::table::Table;
+use super::key_queue::queue_name;
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::lock::acquire::{Acquisition, State};
-use crate::lock::context::Context;
 use crate::lock::release::PendingRelease;
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
@@ -112,26 +109,18 @@ impl Locks {
         queue.advance(&mut self.table);
         self.acquiring(next, |lock, cx| lock.receive_handover(cx, release));
     }
-}
 
-impl KeyQueues {
     /// Reports the failure of a lock that waits inside the client. Without a `reason`, reports what holds up the lock, or the front
     /// of its queue.
-    pub(super) fn report_failure(
-        &self,
-        locks: &Table,
-        latches: &Latches,
-        cx: &mut Context,
-        id: Id,
-        reason: Option<AcquireFailure>,
-    ) {
+    pub(super) fn report_failure(&mut self, id: Id, reason: Option<AcquireFailure>) {
+        let (locks, cx) = (&self.table, &mut self.cx);
         let found = locks.get(id);
         let Some(lock) = found.acquisition else {
             return;
         };
-        let front = found.queue.and_then(|queue| self.get(queue)?.front);
+        let front = found.queue.and_then(|queue| self.queues.get(queue)?.front);
         let front = front.unwrap_or(id);
-        let blocker = latches.blocker(locks, front);
+        let blocker = self.latches.blocker(locks, front);
         let blocker = blocker.filter(|_| lock.needs_latches());
         let front = locks.get(blocker.map_or(front, |(_, other)| *other));
         let holder = front.lease.map(|it| it.why_blocked(cx.now));
