@@ -25,7 +25,8 @@ pub(crate) struct Table {
     /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
     /// Locks that are [`Position::Alone`], by the checksum of their keys. Its first byte selects the list, and each entry has the
-    /// second byte and the index of the lock. Empty lists stay, so that later locks reuse their memory.
+    /// second byte and the index of the lock. Empty lists stay, so that later locks reuse their memory. A single map would
+    /// allocate and free its nodes all the time: `quorlock-speed counts` shows that.
     alone: BTreeMap<u8, Vec<(u8, u32)>>,
 }
 
