@@ -128,7 +128,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         }
         Event::ExtendFailed(it) => warn!(
             key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
-            failed = list(it.failed), errors = errors(), "lease not renewed; the lock is held until the log says `lock lost`"
+            failed = list(it.failed), errors = errors(), "lease not renewed, but the lock is not lost yet"
         ),
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
         // the task calls `loss` for it
