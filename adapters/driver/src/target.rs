@@ -21,7 +21,7 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, Lookups, OnStep, Rotation, connect};
+use crate::address::{Address, Lookups, NO_TLS_ANSWER, OnStep, Rotation, connect};
 use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -55,6 +55,10 @@ const CHUNK: usize = 1_024;
 
 /// The most reads in one poll. A sentinel that sends more is dropped, so that it can't block other tasks.
 const READS: usize = 64;
+
+/// Replaces [`NO_TLS_ANSWER`] for a primary. The sentinels have answered with TLS, so the URL is right.
+const PRIMARY_WITHOUT_TLS: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network \
+    may drop packets. If this port has no TLS, let the sentinels watch the TLS port, and set tls-replication yes";
 
 /// How a node is found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,8 +130,10 @@ impl Target {
         log::guarded(
             || tracing::info!(name = sentinels.name, %primary, %sentinel, "a sentinel names the primary"),
         );
-        let explain =
-            |why: &str| format!("primary {primary}: {why} (sentinel {sentinel} has named it)");
+        let explain = |why: &str| {
+            let why = why.replace(NO_TLS_ANSWER, PRIMARY_WITHOUT_TLS);
+            format!("primary {primary}: {why} (sentinel {sentinel} has named it)")
+        };
         let on_step = |reason: &str| on_step(&explain(reason));
         // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
         let connecting = connect(runtime, lookups, &primary, &on_step);
@@ -290,7 +296,9 @@ impl Sentinels {
         let is_first =
             |(place, it): &(usize, &Address)| all().take(*place).all(|(_, at)| at != *it);
         let mut answers: Answers = all().filter(is_first).map(listen).collect();
-        let said = Self::first_answers(&**runtime, newest, &mut answers, on_step).await;
+        let said = self
+            .first_answers(&**runtime, newest, &mut answers, on_step)
+            .await;
         let named = primaries(&said);
         let Some((named_by, primary)) =
             best(&named).and_then(|(place, it)| Some((self.sentinels.get(*place)?, it)))
@@ -310,6 +318,7 @@ impl Sentinels {
 
     /// Collects answers until all sentinels have answered or failed, or the client need not wait for the others.
     async fn first_answers(
+        &self,
         runtime: &dyn Runtime,
         newest: &NewestPrimary,
         answers: &mut Answers,
@@ -331,7 +340,11 @@ impl Sentinels {
                 }
             }
             let mut reasons = errors(&said);
-            reasons.insert(0, "too few sentinels have answered in time".to_owned());
+            let mut late = "too few sentinels have answered in time".to_owned();
+            if said.is_empty() && self.tls.is_some() {
+                late += ". If their ports have no TLS, use redis+sentinel://";
+            }
+            reasons.insert(0, late);
             on_step(&reasons.join("; "));
             // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
             let named = primaries(&said);

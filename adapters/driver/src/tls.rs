@@ -22,6 +22,7 @@ use futures_rustls::rustls::{
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
+use crate::address::NO_TLS_ANSWER;
 use crate::log;
 use crate::runtime::{Runtime, Stream, within};
 use crate::watched::locked;
@@ -32,10 +33,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The errors of a write after the server has closed the connection.
 const HUNG_UP: [io::ErrorKind; 2] = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
-
-/// The reason for a timeout of the TLS handshake.
-const NO_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may \
-    drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
 
 /// The TLS settings for nodes and sentinels with `rediss://` URLs. They need the feature `tls` or `tls-no-provider`. By default, the
 /// client trusts the same certificates as the operating system.
@@ -224,7 +221,7 @@ impl Tls {
         host: &str,
         on_step: impl Fn(&str),
     ) -> io::Result<Box<dyn Stream>> {
-        on_step(NO_ANSWER);
+        on_step(NO_TLS_ANSWER);
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
@@ -244,7 +241,7 @@ impl Tls {
                 Ok(Box::new(Encrypted::new(stream)))
             }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                Err(io::Error::other(NO_ANSWER))
+                Err(io::Error::other(NO_TLS_ANSWER))
             }
             Err(error)
                 if error.kind() == io::ErrorKind::UnexpectedEof

@@ -387,6 +387,11 @@ fn the_error_names_the_step_in_which_an_attempt_to_connect_has_timed_out() {
             format!("redis+sentinel://{silent}/orders"),
             "too few sentinels",
         ),
+        (
+            builder(),
+            format!("rediss+sentinel://{silent}/orders"),
+            "If their ports have no TLS",
+        ),
     ] {
         let client = builder
             .timing(timing)

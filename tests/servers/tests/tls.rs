@@ -451,6 +451,19 @@ fn a_primary_is_found_through_sentinels_over_tls() {
     });
 }
 
+/// One URL can't ask for TLS to the sentinels and none to the primary, so advice about the URL would go in a circle.
+#[test]
+fn a_sentinel_that_names_a_port_without_tls_gets_the_blame() {
+    let certificates = Certificates::new(None);
+    let (primary, port) = (start(&Options::new()), ports::free());
+    let options = certificates.secure(Options::new().into_sentinel(), port);
+    let plain_port = primary.address().port();
+    let options = options.with_line(format!("sentinel monitor orders 127.0.0.1 {plain_port} 1"));
+    let _sentinel = Server::start_young(&options.with_binary(Make::Redis7.program().unwrap()));
+    let url = format!("rediss+sentinel://127.0.0.1:{port}/orders");
+    assert_complaint(&url, settings(&certificates), "tls-replication yes");
+}
+
 #[test]
 fn the_nodes_of_a_cluster_are_found_over_tls() {
     let certificates = Certificates::new(None);
