@@ -24,7 +24,8 @@ use clap::{
 };
 use quorlock_groups::Placement;
 use quorlock_tokio::{
-    Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Ttl,
+    ConfigError, Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Timing,
+    Ttl,
 };
 use serde::{Deserialize, Serialize};
 
@@ -695,8 +696,8 @@ pub(crate) struct ReplicaArgs {
         value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) replicas: Option<u8>,
 
-    /// How long a node waits for its replicas, each time.
-    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = duration,
+    /// How long a node waits for its replicas, each time; less than 5s.
+    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = replica_timeout,
         requires = "replicas", env = "QUORLOCK_REPLICA_TIMEOUT")]
     replica_timeout: Duration,
 
@@ -792,6 +793,19 @@ fn max_ttl(text: &str) -> Result<Ttl, String> {
 fn ttl(text: &str) -> Result<Ttl, String> {
     long_enough(duration(text)?)?;
     max_ttl(text)
+}
+
+/// Checks the limits that the client of `run` has. The other subcommands shorten this timeout, so their clients would accept more.
+fn replica_timeout(text: &str) -> Result<Duration, String> {
+    let (timeout, round_timeout) = (duration(text)?, Timing::DEFAULT.round_timeout);
+    if !(Duration::from_millis(1)..round_timeout).contains(&timeout) {
+        let error = ConfigError::ReplicaTimeout {
+            timeout,
+            round_timeout,
+        };
+        return Err(error.to_string());
+    }
+    Ok(timeout)
 }
 
 /// Checks that `quorlock` can end a command in time with this lease.

@@ -86,6 +86,17 @@ fn replicas_need_no_longer_wait() {
 }
 
 #[test]
+fn status_and_run_refuse_the_same_replica_timeouts() {
+    let urls = [format!("redis://127.0.0.1:{}", ports::free())];
+    for timeout in ["0s", "5s", "20s"] {
+        let options = ["--replicas=1", "--replica-timeout", timeout, "key"];
+        let ran = outcome(run_on(&urls, &[&options[..], &["true"]].concat()));
+        let told = status(&urls, &options);
+        assert_eq!((told.code(), &told.stderr), (64, &ran.stderr));
+    }
+}
+
+#[test]
 fn a_young_node_is_in_quarantine() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
