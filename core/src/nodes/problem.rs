@@ -202,7 +202,7 @@ impl fmt::Display for Problem {
             Self::Silent => f.write_str("no answer"),
             Self::TooFewReplicas { got, wanted } => write!(
                 f,
-                "it granted, but only {got} of {wanted} replicas had the lock in time"
+                "it granted, but only {got} of {wanted} replicas confirmed the lock in time"
             ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TokenTooHigh => {

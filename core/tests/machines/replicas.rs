@@ -161,7 +161,7 @@ fn a_grant_that_too_few_replicas_have_is_released() {
         let failed = failure_after_warning(&mut wire);
         assert_eq!(failed.reason, AcquireFailure::Unreachable);
         let short = Problem::TooFewReplicas { got: 0, wanted: 1 };
-        let words = "it granted, but only 0 of 1 replicas had the lock in time";
+        let words = "it granted, but only 0 of 1 replicas confirmed the lock in time";
         assert_eq!(short.to_string(), words);
         assert_eq!(failed.problems, [(node(0), short)]);
         let sent = wire.sent();

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Direction, Link, Proxy};
-use quorlock_tests::servers::{Fleet, Server};
+use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::turn;
 
 use crate::support::{
@@ -498,6 +498,21 @@ fn a_mark_counts_only_if_the_replica_has_it() {
         let outcome = running.finish();
         assert_eq!(outcome.code(), code, "{}", outcome.stderr);
     }
+}
+
+quorlock_tests::on_each_make!(newer than Redis 7: a_replica_without_a_file_is_named_as_a_cause);
+
+/// The replica has the lock at once, but never on disk.
+fn a_replica_without_a_file_is_named_as_a_cause(plain: &Options) {
+    let _turn = turn::take();
+    let on_disk = plain.clone().with_line("appendonly yes");
+    let primary = Server::start(&on_disk.with_line("appendfsync always"));
+    let replica = Server::start(plain);
+    replica.follow(&primary);
+    let options = ["--replicas=1", "--replica-fsync", "-n", "key", "true"];
+    let ran = outcome(run_on(&[primary.url()], &options));
+    assert_eq!(ran.code(), 69, "{}", ran.stderr);
+    assert!(ran.stderr.contains("appendonly yes"), "{}", ran.stderr);
 }
 
 /// The renewal after 3.3 s waits for the frozen replica, and the release is behind it.
