@@ -10,9 +10,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
-    Target, Timing,
+    Sentinels, Target, Timing,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::args::AskArgs;
 use crate::client::{AdminConnection, SLOTS_UNKNOWN, builder, start, within};
@@ -34,8 +34,6 @@ pub(crate) struct Observer {
     urls: Vec<NodeUrl>,
     secrets: Secrets,
     accept_eviction: bool,
-    /// When the first connections of the client time out, at the earliest.
-    gives_up_at: Option<Instant>,
     /// Longer than `patience`, because it includes the wait for sentinels that are frozen.
     connect_timeout: Duration,
     patience: Duration,
@@ -125,8 +123,6 @@ impl Observer {
             builder = builder.replicas(replication);
         }
         Ok(Self {
-            // this comes first, because the client connects on its own thread
-            gives_up_at: Instant::now().checked_add(timing.connect_timeout),
             client: start(builder)?,
             urls: group.nodes()?,
             secrets: secrets.clone(),
@@ -164,17 +160,24 @@ impl Observer {
     ) -> Result<(), Failed> {
         let (client, limit) = (&self.client, args.wait / 8 * 3);
         let seeds = seeds::check(&args.nodes, &self.secrets, group, limit, Duration::MAX);
-        let connected = self.wait_for_nodes(args.wait.saturating_sub(self.patience));
-        let (warnings, ()) = join(seeds, connected).await;
+        let is_slow = async {
+            // a longer --wait helps only if a node has neither answered nor failed before its `connect_timeout`
+            self.wait_for_nodes(args.wait / 2).await;
+            let is_connecting = |it: &NodeStatus| it.problem == Some(Problem::Connecting);
+            let is_slow = client.nodes().iter().any(is_connecting);
+            let rest = (args.wait / 2).saturating_sub(self.patience);
+            self.wait_for_nodes(rest).await;
+            is_slow
+        };
+        let (warnings, is_slow) = join(seeds, is_slow).await;
         warnings?.iter().for_each(complain);
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-        let has_timed_out = self.gives_up_at.is_some_and(|at| at <= Instant::now());
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(SLOTS_UNKNOWN);
-        } else if has_timed_out && voting.count() < client.votes_needed() {
+        } else if is_slow && voting.count() < client.votes_needed() {
             complain("too few nodes are ready: if they are far away, give a longer --wait");
         }
         Ok(())

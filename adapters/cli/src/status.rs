@@ -270,7 +270,11 @@ fn lines(nodes: &[NodeStatus], lock: Option<(Line, LockStatus)>, votes_needed: u
     };
     let mut lines: Vec<_> = nodes.iter().map(node).collect();
     let (votes, nodes) = (votes(nodes), nodes.len());
-    let text = format!("{votes} of {nodes} nodes vote, {votes_needed} needed");
+    let text = if votes_needed > nodes {
+        format!("{votes} of {nodes} nodes vote, and the primary of some hash slots is not known")
+    } else {
+        format!("{votes} of {nodes} nodes vote, {votes_needed} needed")
+    };
     let fields = Fields::of("event", "quorum")
         .with("votes", votes)
         .with("votes_needed", votes_needed)

@@ -431,3 +431,13 @@ fn no_command_starts_if_the_announced_address_can_not_be_reached() {
     let reports = ran.stderr.lines().filter(|it| it.contains(": node "));
     assert_eq!(reports.count(), 1, "{}", ran.stderr);
 }
+
+#[test]
+fn status_of_a_cluster_that_refuses_connections_blames_neither_the_wait_nor_the_quorum() {
+    let _turn = turn::take();
+    let seed = format!("redis://127.0.0.1:{}", ports::free());
+    let told = outcome(quorlock_on("status", &[seed], &["--cluster"]));
+    assert_eq!((told.code(), told.stderr.as_str()), (69, ""));
+    let summary = "0 of 1 nodes vote, and the primary of some hash slots is not known\n";
+    assert!(told.stdout.ends_with(summary), "{}", told.stdout);
+}
