@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, join, join_all, ready};
@@ -249,6 +250,31 @@ impl Observer {
         };
         let answers = join_all(self.urls.iter().filter(is_other).map(ask)).await;
         answers.into_iter().flatten().collect()
+    }
+
+    /// Looks for each primary through one of its sentinels at a time, for up to `limit`. Returns the errors, with the names of
+    /// their nodes. The client does not report them, because a single sentinel is enough for it.
+    pub(crate) async fn sentinel_errors(&self, limit: Duration) -> Vec<(String, String)> {
+        let ask = async |url: &NodeUrl, sentinels: &Sentinels, address: &Address| {
+            let alone = Target::Watched(Arc::new(Sentinels {
+                sentinels: vec![address.clone()],
+                ..sentinels.clone()
+            }));
+            let error = match timeout(limit, self.open(url.at(alone))).await {
+                Ok(connection) => connection.err()?.to_string(),
+                Err(_) => format!("sentinel {address}: no connection to the primary in {limit:?}"),
+            };
+            Some((url.name().to_owned(), error))
+        };
+        let mut asked = Vec::new();
+        for url in &self.urls {
+            if let Target::Watched(all) = url.target()
+                && all.sentinels.len() > 1
+            {
+                asked.extend(all.sentinels.iter().map(|it| ask(url, all, it)));
+            }
+        }
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Whether the primary that has answered for this lock says that its cluster is down.

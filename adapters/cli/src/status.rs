@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::join3;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -67,9 +67,15 @@ pub(crate) fn status(
             lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
-        // both run at the same time, because a slow node may delay either until the time is over
-        let ((before, mut refusals), read) = join(probing, reading).await;
+        let sentinels = async {
+            // the client connects first, because a server may have room for only one more connection
+            prober.wait_for_nodes(args.wait / 8 * 3).await;
+            prober.sentinel_errors(args.wait / 8 * 3).await
+        };
+        // all run at the same time, because a slow node may delay each until the time is over
+        let ((before, mut refusals), read, sentinels) = join3(probing, reading, sentinels).await;
         read?;
+        complain_of_sentinels(&nodes, sentinels);
         // a node may have begun to vote after the probes have started
         if nodes
             .iter()
@@ -190,6 +196,16 @@ async fn refused_writes(
         }
     }
     refusals
+}
+
+/// Prints the errors of single sentinels. It leaves out the nodes that the client can't reach, because their own lines say why.
+fn complain_of_sentinels(nodes: &[NodeStatus], errors: Vec<(String, String)>) {
+    let is_up = |it: &&NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
+    for (name, error) in errors {
+        if nodes.iter().filter(is_up).any(|it| it.name == name) {
+            complain(format_args!("not all sentinels of {name} work: {error}"));
+        }
+    }
 }
 
 fn note_problem(nodes: &mut [NodeStatus], name: &str, problem: Problem) {

@@ -93,3 +93,19 @@ fn watch_keeps_up_while_all_sentinels_are_frozen() {
     let shown = watch.finish().stdout;
     assert!(shown.matches("held by").count() >= 6, "{shown}");
 }
+
+/// One working sentinel is enough to find the primary, so the others could fail unnoticed.
+#[test]
+fn status_names_the_sentinels_that_do_not_work() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    let status = || outcome(quorlock_on("status", &[watched.url()], &["--wait", "3s"]));
+    assert_eq!(status().stderr, "");
+    watched.sentinels[0].kill();
+    watched.sentinels[1].pause();
+    let told = status();
+    assert_eq!(told.code(), 0, "{}{}", told.stdout, told.stderr);
+    let is_named = |it: &Server| told.stderr.contains(&format!("sentinel {}:", it.address()));
+    let named: Vec<bool> = watched.sentinels.iter().map(is_named).collect();
+    assert_eq!(named, [true, true, false], "{}", told.stderr);
+}
