@@ -72,9 +72,10 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Says why a node does not vote. Like snprintf, it writes at most `size` bytes of UTF-8 to `text`, including a zero byte,
- * and returns the length of the whole text. The text is empty if the node votes, or if there is no such node. It is
- * also empty if the node refuses only one key, for example with NOPERM: `quorlock run -n KEY true` shows that error. */
+/* Says why a node does not vote, or with which error it has lately refused a lock, for example because it is full. Like
+ * snprintf, it writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole text.
+ * The text is empty if the node works, or if there is no such node. It may also be empty if the node refuses only one key, for
+ * example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
 size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t node, char *text, size_t size);
 
 /* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,

@@ -4,7 +4,7 @@ use core::slice;
 use core::str::Utf8Error;
 use core::time::Duration;
 
-use quorlock_core::event::{LeaseLostCause, Verdict};
+use quorlock_core::event::{LeaseLostCause, Verdict, Warning};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
     MAX_NODES, NodeConfig, NodeId, Output, Ttl, Wait,
@@ -201,9 +201,12 @@ unsafe extern "C" fn quorlock_problem(
     text: *mut u8,
     size: usize,
 ) -> usize {
-    let node = NodeId::new(node as usize);
-    let problem = node.and_then(|node| client.problem(time(now), node));
-    let words = problem.map(|it| it.to_string()).unwrap_or_default();
+    let why = |node| match (client.problem(time(now), node), client.warning(node)) {
+        (Some(problem), _) => Some(problem.to_string()),
+        (None, Some(warning @ Warning::Refuses(_))) => Some(warning.to_string()),
+        (None, _) => None,
+    };
+    let words = NodeId::new(node as usize).and_then(why).unwrap_or_default();
     if let Some(room) = size.checked_sub(1) {
         let (cut, _) = words.split_at(words.floor_char_boundary(room));
         let bytes = [cut.as_bytes(), b"\0"].concat();
@@ -495,6 +498,34 @@ mod tests {
         // SAFETY: the function must not read such a key
         let lock = unsafe { quorlock_acquire(&mut client, 0, null(), usize::MAX, 1_000, 0) };
         assert_eq!(lock, NONE);
+    }
+
+    /// Otherwise a full server would look like a lock that another client holds.
+    #[test]
+    fn a_node_that_refuses_all_locks_has_a_problem() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        acquire(&mut client, b"a");
+        next_event(&mut client, &mut sockets);
+        acquire(&mut client, b"b");
+        // from now on, the node answers each command with an error
+        let now = sockets.now();
+        for _ in 0..10 {
+            if let Output::Write(conn) = client.poll() {
+                let mut commands = 0;
+                let count = |bytes: &[u8]| {
+                    commands += 1 + bytes.windows(2).filter(|it| it == b"\n*").count();
+                    Ok::<_, ()>(bytes.len())
+                };
+                client.write(conn, count).unwrap();
+                client.handle_input(now, conn, &b"-OOM full\r\n".repeat(commands));
+            }
+        }
+        assert_eq!(client.problem(now, NodeId::new(0).unwrap()), None);
+        let mut text = [0; 100];
+        // SAFETY: there is room for 100 bytes
+        unsafe { quorlock_problem(&client, now.as_nanos(), 0, text.as_mut_ptr(), text.len()) };
+        let text = String::from_utf8_lossy(&text);
+        assert!(text.contains("OOM"), "{text}");
     }
 
     #[test]
