@@ -3,7 +3,7 @@
  * The caller reads and writes the sockets, and passes the time to each call. Two threads must not use a client at the
  * same time. `now` and `at` are in nanoseconds, and arguments that end in `_ms` are in milliseconds. Use one clock that never
  * steps back and goes on while the machine is suspended, such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says
- * so, or if its length is 0.
+ * so, or if its length is 0. The client keeps no pointer after a call. An id of a lock or a connection may be 0.
  *
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
  *
@@ -24,7 +24,7 @@ struct quorlock;
 /* What the caller must do next, or what has happened to a lock. */
 enum quorlock_what {
     QUORLOCK_CONNECT,        /* connect to `node`; then call quorlock_connected or quorlock_disconnected with `conn` */
-    QUORLOCK_DISCONNECT,     /* close `conn`; call nothing for it afterwards */
+    QUORLOCK_DISCONNECT,     /* close `conn`, unless you have done so already; call nothing for it afterwards */
     QUORLOCK_WRITE,          /* call quorlock_write for `conn` */
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
@@ -52,15 +52,15 @@ struct quorlock_output {
     uint64_t at;    /* UINT64_MAX: never */
 };
 
-/* Creates a client for `count` nodes, from 1 to 64. Their names are UTF-8, and must differ. `random` must be 24 new random
- * bytes: clients with the same bytes could hold a lock at the same time. Returns NULL if the configuration is not valid, or
- * if the bytes do not look random. */
+/* Creates a client for `count` nodes, from 1 to 64. Their names are only labels for messages. They are UTF-8, and must
+ * differ. `random` must be 24 new random bytes: clients with the same bytes could hold a lock at the same time. Returns NULL if
+ * the configuration is not valid, or if the bytes do not look random. */
 struct quorlock *quorlock_new(const char *const *names, size_t count, const uint8_t random[24], uint64_t now);
 /* Frees a client, which may be NULL. This releases no lock: call quorlock_close first. */
 void quorlock_free(struct quorlock *client);
 /* Sets the user and the password for a node. Call it after quorlock_new for each node that needs a password, before the first
- * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once. `user` may be NULL
- * for the default user. The client copies both texts. Returns -1, and changes nothing, if there is no such node, if `password`
+ * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once, and ends if the server
+ * refuses that. `user` may be NULL for the default user. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. Otherwise it returns 0. If so many servers refuse the login that no majority is left,
  * requests for locks fail at once. If an earlier login has succeeded, they first wait for 30 s, because the password may be
  * changing. After a refusal, a new password lets requests wait for the next connection. But if the client is already
@@ -89,7 +89,8 @@ uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *
  * other lock, and cancels its request if that is still waiting. QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if
  * the lock was lost or the request failed before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
-/* Releases all locks. QUORLOCK_CLOSED follows after at most `within_ms`. Only the first call counts. */
+/* Releases all locks. QUORLOCK_RELEASED follows for each granted lock, and QUORLOCK_ACQUIRE_FAILED for each request. Then comes
+ * QUORLOCK_CLOSED, after at most `within_ms`. Only the first call counts. After it, quorlock_release returns -1 for all locks. */
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 
 /* Passes the bytes for a connection to `sink` until none is left. `sink` returns how many bytes it has written, 0 if the
@@ -101,7 +102,8 @@ ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 
 /* Report what has happened to a connection. Reports about closed connections, and repeated ones, have no effect. `reason` is
- * for quorlock_problem, and may be NULL. */
+ * for quorlock_problem, and may be NULL. If you call quorlock_disconnected, close the socket yourself: QUORLOCK_DISCONNECT may
+ * still follow for it, but usually does not. */
 void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);

@@ -94,7 +94,7 @@ pub enum Output {
     /// Connect to the [`node`](Conn::node) of this connection. Report the result with
     /// [`handle_connected`](CoreClient::handle_connected) or [`handle_disconnected`](CoreClient::handle_disconnected).
     Connect(Conn),
-    /// Close the connection, or stop connecting. Do not report this.
+    /// Close the connection, or stop connecting. Do not report this. It may come for a connection whose end you have just reported.
     Disconnect(Conn),
     /// Something the application should know.
     Event(Event),
