@@ -339,15 +339,14 @@ impl Sentinels {
                     deadline = Some(deadline.map_or(end, |earlier| earlier.min(end)));
                 }
             }
-            let mut reasons = errors(&said);
+            let (named, mut reasons) = (primaries(&said), errors(&said));
             let mut late = "too few sentinels have answered in time".to_owned();
-            if said.is_empty() && self.tls.is_some() {
-                late += ". If their ports have no TLS, use redis+sentinel://";
+            if named.is_empty() && self.tls.is_some() {
+                late += " (if their ports have no TLS, use redis+sentinel://)";
             }
             reasons.insert(0, late);
             on_step(&reasons.join("; "));
             // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
-            let named = primaries(&said);
             if let Some((_, best)) = best(&named)
                 && newest.endpoint().is_some_and(|it| it != best.endpoint)
                 && 2 * rank(best, &named).votes <= count
