@@ -391,7 +391,7 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
             )
         }
         _ if is_not_on_disk => format!(
-            "{error}. With --replica-fsync, the replicas need appendonly yes too, and no server may have appendfsync no"
+            "{error}. Check that the replicas are connected. With --replica-fsync, they need appendonly yes too, and no server may have appendfsync no"
         ),
         _ => error.to_string(),
     };
