@@ -6,12 +6,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, join, join_all, ready};
+use futures_util::future::{FutureExt, TryFutureExt, join, join_all, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
-    Sentinels, Target, Timing,
+    Runtime, Sentinels, Target, Timing, TokioRuntime,
 };
 use tokio::time::timeout;
 
@@ -27,6 +27,9 @@ pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN The cluster is down";
 
 /// How many digits of an owner tell one client from another.
 const ID: usize = 8;
+
+/// A sentinel, and the primary that it names. An error names the sentinel too.
+pub(crate) type SentinelAnswer = (Address, io::Result<Address>);
 
 /// A client that takes no locks.
 #[derive(Clone)]
@@ -252,29 +255,28 @@ impl Observer {
         answers.into_iter().flatten().collect()
     }
 
-    /// Looks for each primary through one of its sentinels at a time, for up to `limit`. Returns the errors, with the names of
-    /// their nodes. The client does not report them, because a single sentinel is enough for it.
-    pub(crate) async fn sentinel_errors(&self, limit: Duration) -> Vec<(String, String)> {
-        let ask = async |url: &NodeUrl, sentinels: &Sentinels, address: &Address| {
-            let alone = Target::Watched(Arc::new(Sentinels {
-                sentinels: vec![address.clone()],
-                ..sentinels.clone()
-            }));
-            let error = match timeout(limit, self.open(url.at(alone))).await {
-                Ok(connection) => connection.err()?.to_string(),
-                Err(_) => format!("sentinel {address}: no connection to the primary in {limit:?}"),
-            };
-            Some((url.name().to_owned(), error))
+    /// Asks each sentinel on its own for its primary. The client does not report what a single sentinel says, because one answer
+    /// is enough for it. This leaves out nodes with fewer than two sentinels.
+    pub(crate) async fn ask_sentinels(&self) -> Vec<(String, Vec<SentinelAnswer>)> {
+        let ask = async |all: &Sentinels, sentinel: &Address| {
+            let runtime: Arc<dyn Runtime> = Arc::new(TokioRuntime::current()?);
+            let alone = Arc::new(Sentinels {
+                sentinels: vec![sentinel.clone()],
+                ..all.clone()
+            });
+            let answer = within(self.connect_timeout, alone.primary(&runtime).map(Ok)).await;
+            answer.map_err(|late| io::Error::other(format!("sentinel {sentinel}: {late}")))?
         };
-        let mut asked = Vec::new();
-        for url in &self.urls {
-            if let Target::Watched(all) = url.target()
-                && all.sentinels.len() > 1
-            {
-                asked.extend(all.sentinels.iter().map(|it| ask(url, all, it)));
+        let ask_all = async |url: &NodeUrl| match self.secrets.add_to(url.clone()).target() {
+            Target::Watched(all) if all.sentinels.len() > 1 => {
+                let answers = join_all(all.sentinels.iter().map(|it| ask(all, it))).await;
+                let answers = all.sentinels.iter().cloned().zip(answers);
+                Some((url.name().to_owned(), answers.collect()))
             }
-        }
-        join_all(asked).await.into_iter().flatten().collect()
+            Target::Fixed(_) | Target::Watched(_) => None,
+        };
+        let nodes = join_all(self.urls.iter().map(ask_all)).await;
+        nodes.into_iter().flatten().collect()
     }
 
     /// Whether the primary that has answered for this lock says that its cluster is down.

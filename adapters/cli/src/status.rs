@@ -1,6 +1,7 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
 use core::time::Duration;
+use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures_util::future::join3;
@@ -15,7 +16,7 @@ use crate::args::AskArgs;
 use crate::client::block_on;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{CLUSTER_DOWN, Holding, Observer};
+use crate::observer::{CLUSTER_DOWN, Holding, Observer, SentinelAnswer};
 use crate::report::{self, Fields, Line, complain};
 
 /// Why `unlock` does not believe a node.
@@ -67,15 +68,13 @@ pub(crate) fn status(
             lock = Some((observer.holding(&status).line(&key), status));
             Ok(())
         };
-        let sentinels = async {
-            // the client connects first, because a server may have room for only one more connection
-            prober.wait_for_nodes(args.wait / 8 * 3).await;
-            prober.sentinel_errors(args.wait / 8 * 3).await
-        };
+        let sentinels = prober.ask_sentinels();
         // all run at the same time, because a slow node may delay each until the time is over
         let ((before, mut refusals), read, sentinels) = join3(probing, reading, sentinels).await;
         read?;
-        complain_of_sentinels(&nodes, sentinels);
+        for (name, answers) in &sentinels {
+            complain_of_sentinels(&nodes, name, answers);
+        }
         // a node may have begun to vote after the probes have started
         if nodes
             .iter()
@@ -198,13 +197,27 @@ async fn refused_writes(
     refusals
 }
 
-/// Prints the errors of single sentinels. It leaves out the nodes that the client can't reach, because their own lines say why.
-fn complain_of_sentinels(nodes: &[NodeStatus], errors: Vec<(String, String)>) {
-    let is_up = |it: &&NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-    for (name, error) in errors {
-        if nodes.iter().filter(is_up).any(|it| it.name == name) {
-            complain(format_args!("not all sentinels of {name} work: {error}"));
+/// Warns if the sentinels of the node `name` disagree, or if some of them do not work.
+fn complain_of_sentinels(nodes: &[NodeStatus], name: &str, answers: &[SentinelAnswer]) {
+    let is_up = |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
+    // otherwise the line of the node has the errors
+    let is_up = nodes.iter().any(|it| it.name == name && is_up(it));
+    let (mut primaries, mut named) = (HashSet::new(), Vec::new());
+    for (sentinel, answer) in answers {
+        match answer {
+            Ok(primary) => {
+                primaries.insert(primary.to_string());
+                named.push(format!("{sentinel} names {primary}"));
+            }
+            Err(error) if is_up => complain(format_args!("node {name}: {error}")),
+            Err(_) => {}
         }
+    }
+    if primaries.len() > 1 {
+        complain(format_args!(
+            "node {name}: its sentinels name different primaries ({}). If that lasts, two clients may hold a lock",
+            named.join(", ")
+        ));
     }
 }
 

@@ -261,6 +261,17 @@ impl NewestPrimary {
 }
 
 impl Sentinels {
+    /// Asks the sentinels for the address of the primary, as a new client does. It does not connect to the primary. A silent
+    /// sentinel has 4 s to answer.
+    ///
+    /// # Errors
+    /// No sentinel knows the primary.
+    pub async fn primary(self: &Arc<Self>, runtime: &Arc<dyn Runtime>) -> io::Result<Address> {
+        let (newest, lookups) = Default::default();
+        let watch = self.find(runtime, &newest, &lookups, &|_| ()).await?;
+        Ok(Address::new(&watch.primary.endpoint, self.tls.clone()))
+    }
+
     /// Asks all sentinels, and takes the primary with the highest epoch.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::thread;
 
-use quorlock_tests::servers::{Options, Sentinels, Server};
+use quorlock_tests::servers::{Fleet, Options, Sentinels, Server};
 use quorlock_tests::turn;
 use rustix::process::Signal;
 
@@ -108,4 +108,23 @@ fn status_names_the_sentinels_that_do_not_work() {
     let is_named = |it: &Server| told.stderr.contains(&format!("sentinel {}:", it.address()));
     let named: Vec<bool> = watched.sentinels.iter().map(is_named).collect();
     assert_eq!(named, [true, true, false], "{}", told.stderr);
+}
+
+/// Clients with these sentinels in different orders would use different primaries.
+#[test]
+fn status_warns_of_sentinels_that_name_different_primaries() {
+    let _turn = turn::take();
+    let primaries = Fleet::start(2);
+    let [one, other] = [0, 1].map(|node| {
+        let port = primaries[node].address().port();
+        let monitor = format!("sentinel monitor orders 127.0.0.1 {port} 1");
+        Server::start_young(&Options::new().into_sentinel().with_line(monitor))
+    });
+    let (one, other) = (one.address(), other.address());
+    let url = format!("redis+sentinel://{one}/orders?sentinel={other}");
+    let told = outcome(quorlock_on("status", &[url], &[]));
+    for (sentinel, primary) in [(one, &primaries[0]), (other, &primaries[1])] {
+        let words = format!("{sentinel} names {}", primary.address());
+        assert!(told.stderr.contains(&words), "{}", told.stderr);
+    }
 }
