@@ -488,7 +488,7 @@ pub(crate) struct ArmArgs {
     pub(crate) bootstrap: bool,
 
     /// How long a node may take to answer.
-    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = seconds)]
     pub(crate) wait: Duration,
 
     /// Print JSON objects, one on each line.
@@ -504,7 +504,7 @@ pub(crate) struct ArmArgs {
 pub(crate) struct AskArgs {
     /// How long to wait for the nodes. A node has 70 % of this time to connect, and 25 % to begin each answer. In total, `list`
     /// and `unlock` may take longer.
-    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    #[arg(long, short, value_name = "DURATION", default_value = "2s", value_parser = seconds)]
     pub(crate) wait: Duration,
 
     /// Print JSON objects, one on each line.
@@ -833,6 +833,11 @@ fn wait(text: &str) -> Result<Duration, String> {
     if text == "forever" {
         return Ok(Duration::MAX);
     }
+    seconds(text)
+}
+
+/// Parses a duration, or a number of seconds as `flock` takes it.
+fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok();
     let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     span.map_or_else(|| duration(text), Ok)

@@ -164,24 +164,30 @@ impl Observer {
     ) -> Result<(), Failed> {
         let (client, limit) = (&self.client, args.wait / 8 * 3);
         let seeds = seeds::check(&args.nodes, &self.secrets, group, limit, Duration::MAX);
-        let is_slow = async {
-            // a longer --wait helps only if a node has neither answered nor failed before its `connect_timeout`
+        let connecting = async {
             self.wait_for_nodes(args.wait / 2).await;
-            let is_connecting = |it: &NodeStatus| it.problem == Some(Problem::Connecting);
-            let is_slow = client.nodes().iter().any(is_connecting);
+            let mut slow = client.nodes();
+            slow.retain(|it| it.problem == Some(Problem::Connecting));
             let rest = (args.wait / 2).saturating_sub(self.patience);
             self.wait_for_nodes(rest).await;
-            is_slow
+            slow
         };
-        let (warnings, is_slow) = join(seeds, is_slow).await;
+        let (warnings, slow) = join(seeds, connecting).await;
         warnings?.iter().for_each(complain);
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =
             |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
+        // a longer --wait does not help a node that has failed early, or has answered in the end
+        let has_timed_out = |node: &NodeStatus| {
+            matches!(
+                node.problem,
+                Some(Problem::Connecting | Problem::Disconnected(_) | Problem::Silent)
+            ) && slow.iter().any(|it| it.name == node.name)
+        };
         if !client.knows_all_slots() && !nodes.is_empty() && nodes.iter().all(has_answered) {
             complain(SLOTS_UNKNOWN);
-        } else if is_slow && voting.count() < client.votes_needed() {
+        } else if nodes.iter().any(has_timed_out) && voting.count() < client.votes_needed() {
             complain("too few nodes are ready: if they are far away, give a longer --wait");
         }
         Ok(())

@@ -88,8 +88,9 @@ pub(crate) fn status(
         } else {
             client.votes_needed()
         };
+        let unread = lock.as_ref().and_then(|(_, status)| why_unread(status));
         // without a quorum, the lines of the nodes give the reason
-        if let Some(reason) = kept.filter(|_| votes(&nodes) >= votes_needed) {
+        if let Some(reason) = kept.or(unread).filter(|_| votes(&nodes) >= votes_needed) {
             complain(reason);
         }
         if lock.is_some() || nodes.len() == 1 {
@@ -276,6 +277,14 @@ fn why_kept(former: &LockStatus, now: &LockStatus, needed: usize) -> Option<&'st
         "the lock was not taken away: its key is not from quorlock, or can't be changed; \
          if no program needs the key, delete it on each node"
     })
+}
+
+/// Why the state of a lock is unknown, if a longer `--wait` may help.
+fn why_unread(status: &LockStatus) -> Option<&'static str> {
+    let silent = Err(CommandError::NotSent(Problem::Silent));
+    let is_late = status.nodes.iter().any(|(_, stored)| *stored == silent);
+    (status.holder == Holder::Unknown && is_late)
+        .then_some("too few nodes have shown the lock in time: try a longer --wait")
 }
 
 /// Whether a node has the key of an owner that `former` has shown. New keys are those of waiters that compete for the lock.

@@ -402,6 +402,38 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
     assert!(!told.stderr.contains("delete it"), "{}", told.stderr);
 }
 
+#[test]
+fn status_names_the_wait_if_the_node_is_too_slow_to_show_the_lock() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(275));
+    let urls = [format!("redis://{}", proxy.address())];
+    let told = status(&urls, &["--wait", "2s", "key"]);
+    assert!(told.stdout.contains("`key`: unknown"), "{}", told.stdout);
+    assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
+}
+
+/// The handshake takes 2.2 s: more than half of the time, and less than the node may take.
+#[test]
+fn a_slow_node_that_has_answered_needs_no_longer_wait() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(550));
+    let urls = [format!("redis://{}", proxy.address())];
+    let told = status(&urls, &["--wait", "4s", "--restart-check", "uptime"]);
+    assert!(told.stdout.contains("in quarantine"), "{}", told.stdout);
+    assert_eq!(told.stderr, "");
+}
+
+#[test]
+fn each_wait_may_be_a_number_of_seconds() {
+    let fleet = Fleet::start(1);
+    for subcommand in ["status", "list"] {
+        let told = outcome(quorlock_on(subcommand, &fleet.urls(), &["-w", "5"]));
+        assert_eq!(told.code(), 0, "{}", told.stderr);
+    }
+}
+
 /// The search for the name of the holder needs a new connection, and three round trips on it.
 #[test]
 fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
