@@ -104,11 +104,11 @@ pub(crate) fn builder(
     builder.map_err(Failed::usage)
 }
 
-/// Starts the client.
+/// Starts the client of a group.
 ///
 /// # Errors
 /// The configuration is not valid, the client's runtime can't be started, or the system gives no random numbers.
-pub(crate) fn start(builder: Builder) -> Result<Client, Failed> {
+pub(crate) fn start(builder: Builder, group: &NodeGroup) -> Result<Client, Failed> {
     builder.build().map_err(|error| {
         let exit = match error {
             BuildError::Config(_) | BuildError::SameServer { .. } | BuildError::Seed { .. } => {
@@ -116,7 +116,10 @@ pub(crate) fn start(builder: Builder) -> Result<Client, Failed> {
             }
             BuildError::Random(_) | BuildError::Runtime(_) => Exit::SYSTEM,
         };
-        Failed::new(exit, error)
+        match &group.shard {
+            Some(shard) => Failed::new(exit, format_args!("shard {shard}: {error}")),
+            None => Failed::new(exit, error),
+        }
     })
 }
 
@@ -147,7 +150,7 @@ impl Clients {
             } else {
                 builder
             };
-            let mut client = start(builder)?;
+            let mut client = start(builder, &group)?;
             if let Some(shard) = &group.shard {
                 client = client.shard(&**shard);
             }

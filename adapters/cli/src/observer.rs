@@ -127,7 +127,7 @@ impl Observer {
             builder = builder.replicas(replication);
         }
         Ok(Self {
-            client: start(builder)?,
+            client: start(builder, group)?,
             urls: group.nodes()?,
             secrets: secrets.clone(),
             accept_eviction: args.nodes.accept_eviction,

@@ -172,3 +172,16 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
     command.args(["status", "--restart-check=off", "--shard", &shard]);
     assert_eq!(outcome(command).code(), 0);
 }
+
+#[test]
+fn a_quorum_that_does_not_fit_a_shard_names_it() {
+    let shards =
+        "--quorum 2 --shard-by modulo --shard one=127.0.0.1:1 --shard two=127.0.0.1:2,127.0.0.1:3";
+    for (subcommand, rest) in [("list", ""), ("status", "job-0"), ("run", "job-0 true")] {
+        let mut command = quorlock();
+        command.args(format!("{subcommand} {shards} {rest}").split_whitespace());
+        let told = outcome(command);
+        assert_eq!(told.code(), 64, "{}", told.stderr);
+        assert!(told.stderr.contains("shard one: 2 is"), "{}", told.stderr);
+    }
+}
