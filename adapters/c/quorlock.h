@@ -72,10 +72,11 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Says why a node does not vote, or with which error it has lately refused a lock, for example because it is full. Like
- * snprintf, it writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole text.
- * The text is empty if the node works, or if there is no such node. It may also be empty if the node refuses only one key, for
- * example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
+/* Says why a node does not vote, or with which error it has refused a lock, for example because it is full. Such an error may
+ * be about an earlier request: it stays until the node votes after 10 s without an error, or until its connection ends.
+ * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
+ * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
+ * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
 size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t node, char *text, size_t size);
 
 /* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,
@@ -89,8 +90,9 @@ uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *
  * other lock, and cancels its request if that is still waiting. QUORLOCK_LOST or QUORLOCK_ACQUIRE_FAILED may still come, if
  * the lock was lost or the request failed before this call. */
 int quorlock_release(struct quorlock *client, uint64_t now, uint64_t lock);
-/* Releases all locks. QUORLOCK_RELEASED follows for each granted lock, and QUORLOCK_ACQUIRE_FAILED for each request. Then comes
- * QUORLOCK_CLOSED, after at most `within_ms`. Only the first call counts. After it, quorlock_release returns -1 for all locks. */
+/* Releases all locks. QUORLOCK_RELEASED follows for each granted lock, even if you have not polled its grant yet.
+ * QUORLOCK_ACQUIRE_FAILED follows for each other request. Then comes QUORLOCK_CLOSED, after at most `within_ms`. Only the first
+ * call counts. After it, quorlock_release returns -1 for all locks. */
 void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 
 /* Passes the bytes for a connection to `sink` until none is left. `sink` returns how many bytes it has written, 0 if the
