@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures_util::future::join3;
+use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
 use quorlock_tokio::{
@@ -36,78 +36,92 @@ pub(crate) fn status(
     let group = NodeGroup::of_key(&args.nodes, key.as_ref())?;
     let secrets = Secrets::read(&args.nodes)?;
     block_on(async {
-        let began = Instant::now();
-        let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
-        let mut observer = Observer::start(args, &secrets, &group, args.votes.fencing)?;
-        let client = observer.client.clone();
-        let prober = observer.clone();
-        let probe = || refused_writes(&prober, args.votes.fencing, left());
-        let probing = async {
-            // a silent node must not use up the time for the other nodes
-            prober.wait_for_nodes(args.wait / 8 * 3).await;
-            (client.nodes(), probe().await)
-        };
-        let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
-        let reading = async {
-            observer.connect_all(args, &group).await?;
-            nodes = client.nodes();
-            let Some(key) = key else { return Ok(()) };
-            let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
-            if unlock {
-                (status, kept) = take_away(&observer, &key, &status, left).await?;
-            }
-            // a redirect may have led to a new node
-            nodes = client.nodes();
-            note_refused_reads(&mut nodes, &status);
-            if client.is_cluster() {
-                // shows only the primary that has the key
-                nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
-            }
-            // if this takes too long, the line shows the owner instead of the client's name
-            observer.find_holders([&status], left()).await;
-            lock = Some((observer.holding(&status).line(&key), status));
-            Ok(())
-        };
-        let sentinels = prober.ask_sentinels();
-        // all run at the same time, because a slow node may delay each until the time is over
-        let ((before, mut refusals), read, sentinels) = join3(probing, reading, sentinels).await;
-        read?;
+        let observer = Observer::start(args, &secrets, &group, args.votes.fencing)?;
+        let nodes = ask_nodes(observer.clone(), args, &group, key, unlock);
+        let (result, sentinels) = join(nodes, observer.ask_sentinels()).await;
         for (name, answers) in &sentinels {
-            complain_of_sentinels(&nodes, name, answers);
+            complain_of_sentinels(name, answers);
         }
-        // a node may have begun to vote after the probes have started
-        if nodes
-            .iter()
-            .any(|it| it.problem.is_none() && !before.contains(it))
-        {
-            refusals.extend(probe().await);
-        }
-        let votes_needed = if client.is_cluster() && lock.is_none() {
-            // all primaries must vote, and the client must know one for each slot
-            nodes.len() + usize::from(nodes.is_empty() || !client.knows_all_slots())
-        } else {
-            client.votes_needed()
-        };
-        let unread = lock.as_ref().and_then(|(_, status)| why_unread(status));
-        // without a quorum, the lines of the nodes give the reason
-        if let Some(reason) = kept.or(unread).filter(|_| votes(&nodes) >= votes_needed) {
-            complain(reason);
-        }
-        if lock.is_some() || nodes.len() == 1 {
-            // a node that redirects the probe may still have the keys that the user locks
-            refusals.retain(|(_, error)| error.code() != "MOVED");
-        }
-        for (name, error) in refusals {
-            note_problem(&mut nodes, &name, Problem::Server(error));
-        }
-        // a node can delete a key even if it does not vote
-        let exit = match (unlock, kept) {
-            (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
-            (true, None) => Exit::SUCCESS,
-            (false, _) | (true, Some(_)) => Exit::UNAVAILABLE,
-        };
-        Ok((lines(&nodes, lock, votes_needed), exit))
+        result
     })
+}
+
+/// The part of [`status`] that concerns the nodes and the lock.
+async fn ask_nodes(
+    mut observer: Observer,
+    args: &AskArgs,
+    group: &NodeGroup,
+    key: Option<Bytes>,
+    unlock: bool,
+) -> Result<(Vec<Line>, Exit), Failed> {
+    let began = Instant::now();
+    let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
+    let client = observer.client.clone();
+    let prober = observer.clone();
+    let probe = || refused_writes(&prober, args.votes.fencing, left());
+    let probing = async {
+        // a silent node must not use up the time for the other nodes
+        prober.wait_for_nodes(args.wait / 8 * 3).await;
+        (client.nodes(), probe().await)
+    };
+    let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
+    let reading = async {
+        observer.connect_all(args, group).await?;
+        nodes = client.nodes();
+        let Some(key) = key else { return Ok(()) };
+        let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
+        if unlock {
+            (status, kept) = take_away(&observer, &key, &status, left).await?;
+        }
+        // a redirect may have led to a new node
+        nodes = client.nodes();
+        note_refused_reads(&mut nodes, &status);
+        if client.is_cluster() {
+            // shows only the primary that has the key
+            nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
+        }
+        // if this takes too long, the line shows the owner instead of the client's name
+        observer.find_holders([&status], left()).await;
+        lock = Some((observer.holding(&status).line(&key), status));
+        Ok(())
+    };
+    // both run at the same time, because a slow node may delay either until the time is over
+    let ((before, mut refusals), read) = join(probing, reading).await;
+    read?;
+    // a node may have begun to vote after the probes have started
+    if nodes
+        .iter()
+        .any(|it| it.problem.is_none() && !before.contains(it))
+    {
+        refusals.extend(probe().await);
+    }
+    let votes_needed = if client.is_cluster() && lock.is_none() {
+        // all primaries must vote, and the client must know one for each slot
+        nodes.len() + usize::from(nodes.is_empty() || !client.knows_all_slots())
+    } else {
+        client.votes_needed()
+    };
+    // after `unlock`, another try could take the lock from the next holder
+    let shown = lock.as_ref().filter(|_| !unlock);
+    let unread = shown.and_then(|(_, status)| why_unread(status));
+    // without a quorum, the lines of the nodes give the reason
+    if let Some(reason) = kept.or(unread).filter(|_| votes(&nodes) >= votes_needed) {
+        complain(reason);
+    }
+    if lock.is_some() || nodes.len() == 1 {
+        // a node that redirects the probe may still have the keys that the user locks
+        refusals.retain(|(_, error)| error.code() != "MOVED");
+    }
+    for (name, error) in refusals {
+        note_problem(&mut nodes, &name, Problem::Server(error));
+    }
+    // a node can delete a key even if it does not vote
+    let exit = match (unlock, kept) {
+        (false, _) if votes(&nodes) >= votes_needed => Exit::SUCCESS,
+        (true, None) => Exit::SUCCESS,
+        (false, _) | (true, Some(_)) => Exit::UNAVAILABLE,
+    };
+    Ok((lines(&nodes, lock, votes_needed), exit))
 }
 
 /// Takes a lock away from its `former` holder. Returns the new state, and the reason if that holder may still have the lock. `left`
@@ -199,10 +213,11 @@ async fn refused_writes(
 }
 
 /// Warns if the sentinels of the node `name` disagree, or if some of them do not work.
-fn complain_of_sentinels(nodes: &[NodeStatus], name: &str, answers: &[SentinelAnswer]) {
-    let is_up = |it: &NodeStatus| matches!(it.problem, None | Some(Problem::Quarantined(_)));
-    // otherwise the line of the node has the errors
-    let is_up = nodes.iter().any(|it| it.name == name && is_up(it));
+fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
+    if answers.iter().all(|(_, answer)| answer.is_err()) {
+        // the line of the node says why
+        return;
+    }
     let (mut primaries, mut named) = (HashSet::new(), Vec::new());
     for (sentinel, answer) in answers {
         match answer {
@@ -210,8 +225,7 @@ fn complain_of_sentinels(nodes: &[NodeStatus], name: &str, answers: &[SentinelAn
                 primaries.insert(primary.to_string());
                 named.push(format!("{sentinel} names {primary}"));
             }
-            Err(error) if is_up => complain(format_args!("node {name}: {error}")),
-            Err(_) => {}
+            Err(error) => complain(format_args!("node {name}: {error}")),
         }
     }
     if primaries.len() > 1 {

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::thread;
 
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Fleet, Options, Sentinels, Server};
 use quorlock_tests::turn;
 use rustix::process::Signal;
@@ -103,11 +104,28 @@ fn status_names_the_sentinels_that_do_not_work() {
     assert_eq!(status().stderr, "");
     watched.sentinels[0].kill();
     watched.sentinels[1].pause();
-    let told = status();
-    assert_eq!(told.code(), 0, "{}{}", told.stdout, told.stderr);
-    let is_named = |it: &Server| told.stderr.contains(&format!("sentinel {}:", it.address()));
-    let named: Vec<bool> = watched.sentinels.iter().map(is_named).collect();
-    assert_eq!(named, [true, true, false], "{}", told.stderr);
+    let check = |exit| {
+        let told = status();
+        assert_eq!(told.code(), exit, "{}{}", told.stdout, told.stderr);
+        let is_named = |it: &Server| told.stderr.contains(&format!("sentinel {}:", it.address()));
+        let named: Vec<bool> = watched.sentinels.iter().map(is_named).collect();
+        assert_eq!(named, [true, true, false], "{}", told.stderr);
+    };
+    check(0);
+    // now these sentinels are the reason why no failover comes
+    watched.primary.kill();
+    check(69);
+}
+
+/// Each connection waits a second for the frozen sentinels. So the probe for a full node must start as soon as the node votes.
+#[test]
+fn frozen_sentinels_do_not_hide_a_full_primary() {
+    let _turn = turn::take();
+    let watched = Sentinels::start(&Options::new());
+    Connection::to(&watched.primary).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    watched.sentinels[..2].iter().for_each(Server::pause);
+    let told = outcome(quorlock_on("status", &[watched.url()], &["-w", "2600ms"]));
+    assert!(told.stdout.contains("OOM"), "{}", told.stdout);
 }
 
 /// Clients with these sentinels in different orders would use different primaries.

@@ -406,11 +406,17 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
 fn status_names_the_wait_if_the_node_is_too_slow_to_show_the_lock() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
-    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(275));
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(450));
     let urls = [format!("redis://{}", proxy.address())];
-    let told = status(&urls, &["--wait", "2s", "key"]);
+    let told = status(&urls, &["--wait", "3s", "key"]);
     assert!(told.stdout.contains("`key`: unknown"), "{}", told.stdout);
-    assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
+    let advice = "shown the lock in time: try a longer --wait";
+    assert!(
+        told.stderr.contains(advice),
+        "{}{}",
+        told.stdout,
+        told.stderr
+    );
 }
 
 /// The handshake takes 2.2 s: more than half of the time, and less than the node may take.
@@ -428,8 +434,12 @@ fn a_slow_node_that_has_answered_needs_no_longer_wait() {
 #[test]
 fn each_wait_may_be_a_number_of_seconds() {
     let fleet = Fleet::start(1);
-    for subcommand in ["status", "list"] {
-        let told = outcome(quorlock_on(subcommand, &fleet.urls(), &["-w", "5"]));
+    for (subcommand, arguments) in [
+        ("status", &["-w", "5"][..]),
+        ("list", &["-w", "5"]),
+        ("arm", &["-w", "5", "--bootstrap"]),
+    ] {
+        let told = outcome(quorlock_on(subcommand, &fleet.urls(), arguments));
         assert_eq!(told.code(), 0, "{}", told.stderr);
     }
 }
