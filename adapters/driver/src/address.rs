@@ -65,10 +65,6 @@ impl fmt::Display for Address {
 /// The time between two attempts to connect, as RFC 8305 recommends.
 const APART: Duration = Duration::from_millis(250);
 
-/// The reason for a timeout of the TLS handshake.
-pub(crate) const NO_TLS_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the \
-    network may drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
-
 /// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
 pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
 

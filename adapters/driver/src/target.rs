@@ -21,7 +21,8 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, Lookups, NO_TLS_ANSWER, OnStep, Rotation, connect};
+use crate::address::{Address, Lookups, OnStep, Rotation, connect};
+use crate::error::{NO_TLS_ANSWER, PRIMARY_WITHOUT_TLS};
 use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -55,10 +56,6 @@ const CHUNK: usize = 1_024;
 
 /// The most reads in one poll. A sentinel that sends more is dropped, so that it can't block other tasks.
 const READS: usize = 64;
-
-/// Replaces [`NO_TLS_ANSWER`] for a primary. The sentinels have answered with TLS, so the URL is right.
-const PRIMARY_WITHOUT_TLS: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network \
-    may drop packets. If this port has no TLS, let the sentinels watch the TLS port, and set tls-replication yes";
 
 /// How a node is found.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use futures_rustls::rustls::{
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
-use crate::address::NO_TLS_ANSWER;
+use crate::error::NO_TLS_ANSWER;
 use crate::log;
 use crate::runtime::{Runtime, Stream, within};
 use crate::watched::locked;
