@@ -359,6 +359,7 @@ fn ctrl_c_comes_once_after_a_job_was_suspended() {
         (state(quorlock) != 'T').then_some(())
     });
     for count in 1..=5 {
+        wait_until("the read", || (state(command) == 'S').then_some(()));
         shell.press("\x03");
         let got = || {
             fs::read_to_string(shell.marks().path("got"))
