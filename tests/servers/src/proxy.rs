@@ -102,6 +102,12 @@ impl Proxy {
         self.address
     }
 
+    /// The URL for clients, without TLS and credentials.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("redis://{}", self.address)
+    }
+
     /// Changes one direction of all connections, open and new.
     pub fn switch(&self, direction: Direction, link: Link) {
         self.board.change(|orders| match direction {

@@ -251,7 +251,7 @@ fn run_and_lead_return_after_the_release() {
     let fleet = Fleet::start(1);
     let proxy = Proxy::start(fleet[0].address());
     proxy.switch_both(Link::Delay(Duration::from_millis(50)));
-    let builder = deployed(builder()).nodes([format!("redis://{}", proxy.address())]);
+    let builder = deployed(builder()).nodes([proxy.url()]);
     let client = BlockingClient::from(builder.unwrap().build().unwrap());
     client.lock("invoice").run(|_| ()).unwrap();
     assert_eq!(keys(&fleet[0]), [""; 0]);

@@ -482,7 +482,7 @@ fn a_counter_that_holds_no_token(plain: &Options) {
     let [counters, counter] = [COUNTERS, &counter].map(|name| str::from_utf8(name).unwrap());
     smol::block_on(async {
         let builder = deployed(quorlock_smol::builder());
-        let url = format!("redis://{}", proxy.address());
+        let url = proxy.url();
         let client = builder.nodes([url]).unwrap().build().unwrap();
         let other = client.lock("other").acquire().await.unwrap();
         for score in ["1e300", "9007199254740991", "inf"] {
@@ -613,7 +613,7 @@ fn a_primary_that_becomes_a_stale_replica(plain: &Options) {
     let frozen = Server::start(plain);
     frozen.pause();
     let proxy = Proxy::start(server.address());
-    let client = client([format!("redis://{}", proxy.address())], Fencing::On);
+    let client = client([proxy.url()], Fencing::On);
     smol::block_on(async {
         let guard = client.lock(KEY).acquire_within(RECOVERY).await.unwrap();
         let port = frozen.port().to_string();

@@ -85,7 +85,7 @@ fn a_lock_outlives_a_restart_with_data() {
 fn a_lock_outlives_a_connection_that_dies_without_a_word() {
     let server = Server::start(&Options::new());
     let proxy = Proxy::start(server.address());
-    outlive_between_renewals(format!("redis://{}", proxy.address()), || proxy.forget());
+    outlive_between_renewals(proxy.url(), || proxy.forget());
     assert_eq!(
         proxy.accepted(),
         3,

@@ -38,7 +38,7 @@ fn client_with_a_far_node(fleet: &Fleet, millis: u64) -> (Client, Proxy) {
     let proxy = Proxy::start(fleet[last].address());
     proxy.switch_both(Link::Delay(Duration::from_millis(millis)));
     let mut urls = fleet.urls();
-    urls[last] = format!("redis://{}", proxy.address());
+    urls[last] = proxy.url();
     let builder = deployed(quorlock_tokio::builder());
     (builder.nodes(urls).unwrap().build().unwrap(), proxy)
 }

@@ -111,7 +111,7 @@ fn with_client<T>(
         link
     };
     let links: Vec<_> = fleet[..NODES].iter().map(link).collect();
-    let urls = links.iter().map(|it| format!("redis://{}", it.address()));
+    let urls = links.iter().map(Proxy::url);
     let (runtime, locks) = subject.start(&urls.collect::<Vec<_>>());
     let Locks::Quorlock(client) = &locks else {
         unreachable!("only quorlock counts its rounds");

@@ -77,7 +77,7 @@ fn compare(nodes: usize, troubled: usize, trouble: Trouble) {
     let mut urls = fleet.urls();
     if let Trouble::Slow = trouble {
         for (url, proxy) in urls.iter_mut().zip(&proxies).take(troubled) {
-            *url = format!("redis://{}", proxy.address());
+            *url = proxy.url();
         }
     }
     let programs = programs();

@@ -587,7 +587,7 @@ fn a_mark_is_read_back_from_a_server_that_needs_over_a_second() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let proxy = Proxy::start(fleet[0].address());
-    let url = format!("redis://{}", proxy.address());
+    let url = proxy.url();
     let mut command = run_on(&[url], &["--every=1h", "job", "sh", "-c", UNTIL_TOLD]);
     command.current_dir(marks.directory());
     let running = Running::start(command);

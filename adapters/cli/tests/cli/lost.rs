@@ -378,10 +378,7 @@ fn a_job_outlives_a_restart_with_data_and_a_silent_connection() {
         command.env_remove("QUORLOCK_MAX_TTL");
         Running::start(command)
     };
-    let jobs = [
-        start(restarted.url()),
-        start(format!("redis://{}", proxy.address())),
-    ];
+    let jobs = [start(restarted.url()), start(proxy.url())];
     // shortly before the first renewal
     thread::sleep(Duration::from_secs(3));
     proxy.forget();

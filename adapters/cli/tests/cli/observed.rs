@@ -287,11 +287,7 @@ fn a_slow_node_does_not_delay_the_name_of_a_holder() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);
     let slow = Proxy::start(fleet[2].address());
-    let urls = [
-        fleet[0].url(),
-        fleet[1].url(),
-        format!("redis://{}", slow.address()),
-    ];
+    let urls = [fleet[0].url(), fleet[1].url(), slow.url()];
     let watch = Running::start(quorlock_on("watch", &urls, &["--wait", "1m", "key"]));
     thread::sleep(Duration::from_secs(1));
     slow.switch_door(Door::Hold);
@@ -307,7 +303,7 @@ fn a_long_wait_does_not_make_watch_wait_long_for_a_name() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let slow = Proxy::start(fleet[0].address());
-    let urls = [format!("redis://{}", slow.address())];
+    let urls = [slow.url()];
     let watch = Running::start(quorlock_on("watch", &urls, &["--wait", "1m", "key"]));
     thread::sleep(Duration::from_secs(1));
     slow.switch_door(Door::Hold);

@@ -395,7 +395,7 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(275));
-    let urls = [format!("redis://{}", proxy.address())];
+    let urls = [proxy.url()];
     let told = outcome(quorlock_on("unlock", &urls, &["--wait", "2s", "key"]));
     assert_eq!(told.code(), 69);
     assert!(told.stderr.contains("a longer --wait"), "{}", told.stderr);
@@ -407,7 +407,7 @@ fn status_names_the_wait_if_the_node_is_too_slow_to_show_the_lock() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(450));
-    let urls = [format!("redis://{}", proxy.address())];
+    let urls = [proxy.url()];
     let told = status(&urls, &["--wait", "3s", "key"]);
     assert!(told.stdout.contains("`key`: unknown"), "{}", told.stdout);
     let advice = "shown the lock in time: try a longer --wait";
@@ -425,7 +425,7 @@ fn a_slow_node_that_has_answered_needs_no_longer_wait() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(550));
-    let urls = [format!("redis://{}", proxy.address())];
+    let urls = [proxy.url()];
     let told = status(&urls, &["--wait", "4s", "--restart-check", "uptime"]);
     assert!(told.stdout.contains("in quarantine"), "{}", told.stdout);
     assert_eq!(told.stderr, "");
@@ -450,7 +450,7 @@ fn a_slow_node_does_not_make_status_take_longer_than_its_wait() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(400));
-    let urls = [format!("redis://{}", proxy.address())];
+    let urls = [proxy.url()];
     let began = std::time::Instant::now();
     let told = outcome(quorlock_on("status", &urls, &["--wait", "4s", "key"]));
     assert!(told.stdout.contains("held by"), "{}", told.stdout);
@@ -469,8 +469,7 @@ fn a_slow_node_does_not_hide_the_answers_of_the_others() {
         holder.order(&["CONFIG", "SET", "maxmemory", "1"]);
         holder
     });
-    let slow = format!("redis://{}", proxy.address());
-    let urls = [fleet[0].url(), fleet[1].url(), slow];
+    let urls = [fleet[0].url(), fleet[1].url(), proxy.url()];
     for (arguments, words) in [
         (&["--wait", "4s"][..], "OOM"),
         (&["--wait", "4s", "key"], "`key`: held by billing"),
@@ -491,9 +490,7 @@ fn a_frozen_node_does_not_hide_that_distant_nodes_are_full() {
         Connection::to(server).order(&["CONFIG", "SET", "maxmemory", "1"]);
         proxy
     });
-    let [first, second] = proxies
-        .each_ref()
-        .map(|it| format!("redis://{}", it.address()));
+    let [first, second] = proxies.each_ref().map(Proxy::url);
     fleet[2].pause();
     let told = status(&[first, second, fleet[2].url()], &["--wait", "4s"]);
     assert_eq!(told.code(), 69, "{}", told.stdout);
@@ -530,7 +527,7 @@ fn unlock_works_on_a_server_that_does_not_know_the_script() {
     server.order(&["ACL", "SETUSER", "default", "-script"]);
     let proxy = Proxy::start(fleet[0].address());
     proxy.switch_both(Link::Delay(Duration::from_millis(20)));
-    let urls = [format!("redis://{}", proxy.address())];
+    let urls = [proxy.url()];
     let unlocked = outcome(quorlock_on("unlock", &urls, &["key"]));
     assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr);
 }

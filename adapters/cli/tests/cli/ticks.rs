@@ -44,10 +44,7 @@ fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
             .iter()
             .map(|node| Proxy::start(node.address()))
             .collect();
-        let urls: Vec<String> = links
-            .iter()
-            .map(|link| format!("redis://{}", link.address()))
-            .collect();
+        let urls: Vec<String> = links.iter().map(Proxy::url).collect();
         let mut running = Vec::new();
         for tick in 0..ticks {
             for link in &links {

@@ -111,7 +111,7 @@ pub(super) fn proxies(servers: &[Server]) -> Vec<Proxy> {
 }
 
 pub(super) fn urls(proxies: &[Proxy]) -> Vec<String> {
-    proxies.iter().map(|proxy| url(proxy.address())).collect()
+    proxies.iter().map(Proxy::url).collect()
 }
 
 pub(super) fn url(address: SocketAddr) -> String {

@@ -102,8 +102,9 @@ fn one_of_five_single_tries_gets_the_lock() {
     let links: Vec<Vec<Proxy>> = (0..CLIENTS)
         .map(|client| (0..fleet.len()).map(|node| link(client, node)).collect())
         .collect();
-    let url = |link: &Proxy| format!("redis://{}", link.address());
-    let clients = clients(CLIENTS, |client| links[client].iter().map(url).collect());
+    let clients = clients(CLIENTS, |client| {
+        links[client].iter().map(Proxy::url).collect()
+    });
     let begin = Instant::now() + ms(100);
     // a new key each time, because earlier holders still have theirs
     let try_all = |number: usize, client: &Client| {

@@ -81,9 +81,7 @@ fn connections_that_are_cut_for_a_second<A: Adapter>() {
     let fleet = Fleet::start(5);
     let proxies: Vec<Proxy> = fleet.addresses().into_iter().map(Proxy::start).collect();
     A::run(async {
-        let urls = proxies
-            .iter()
-            .map(|proxy| format!("redis://{}", proxy.address()));
+        let urls = proxies.iter().map(Proxy::url);
         let client = A::builder().nodes(urls).unwrap().build().unwrap();
         let cut = || {
             for proxy in &proxies {

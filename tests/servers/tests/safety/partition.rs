@@ -27,7 +27,7 @@ impl Behind {
     fn start() -> Self {
         let fleet = Fleet::start(5);
         let proxies: Vec<_> = fleet.addresses().into_iter().map(Proxy::start).collect();
-        let urls = proxies.iter().map(|it| format!("redis://{}", it.address()));
+        let urls = proxies.iter().map(Proxy::url);
         let builder = builder(RestartCheck::Off).nodes(urls.collect::<Vec<_>>());
         let client = built(builder.unwrap());
         smol::block_on(votes(&client, 5));
@@ -224,7 +224,7 @@ fn two_clients_with_some_of_the_nodes_each_both_finish() {
         addresses.map(start).collect::<Vec<_>>()
     });
     let clients = proxies.each_ref().map(|proxies| {
-        let urls = proxies.iter().map(|it| format!("redis://{}", it.address()));
+        let urls = proxies.iter().map(Proxy::url);
         client_of_all(&urls.collect::<Vec<_>>())
     });
     for round in 0..5 {

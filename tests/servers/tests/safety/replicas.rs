@@ -229,7 +229,7 @@ fn a_renewal_that_lengthens_nothing_waits_for_the_replica(plain: &Options) {
     let way = Proxy::start(pair.primary.address());
     let (short, long) = (Duration::from_secs(3), Duration::from_secs(10));
     let builder = builder(RestartCheck::Off).max_ttl(Ttl::new(long).unwrap());
-    let url = format!("redis://{}", way.address());
+    let url = way.url();
     let first = built(builder.nodes([url]).unwrap().replicas(ONE));
     let history = History::new();
     smol::block_on(async {
