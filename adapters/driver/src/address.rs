@@ -68,11 +68,13 @@ const APART: Duration = Duration::from_millis(250);
 /// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
 pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
 
-/// Connects to the address of a node that answers first. The caller sets the time limit.
+/// Connects to the address of a node that answers first. The caller sets the time limit. `tls_advice` tells the user what to do
+/// if the port has no TLS.
 pub(crate) async fn connect(
     runtime: &Arc<dyn Runtime>,
     lookups: &Lookups,
     address: &Address,
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(unused_variables))] tls_advice: &str,
     on_step: OnStep<'_>,
 ) -> io::Result<(Box<dyn Stream>, Rotation)> {
     const TOO_LONG: &str = "it took too long to connect";
@@ -100,7 +102,10 @@ pub(crate) async fn connect(
     };
     let stream = match tls {
         #[cfg(feature = "tls-no-provider")]
-        Some(tls) => tls.secure(&**runtime, stream, host, on_step).await?,
+        Some(tls) => {
+            tls.secure(&**runtime, stream, host, tls_advice, on_step)
+                .await?
+        }
         #[cfg(not(feature = "tls-no-provider"))]
         Some(tls) => match *tls {},
         None => stream,
@@ -362,7 +367,7 @@ mod tests {
         let (host, address) = host(addresses);
         let (host, lookups) = (Arc::new(host), Lookups::default());
         let runtime: Arc<dyn Runtime> = Arc::<Host>::clone(&host);
-        let mut connecting = Box::pin(connect(&runtime, &lookups, &address, &|_| ()));
+        let mut connecting = Box::pin(connect(&runtime, &lookups, &address, "", &|_| ()));
         let mut cx = Context::from_waker(Waker::noop());
         let polled = (0..100).find_map(|_| match connecting.as_mut().poll(&mut cx) {
             Poll::Ready(done) => Some(done.map(|_| ()).map_err(|error| error.to_string())),

@@ -11,14 +11,6 @@ use quorlock_core::{
     ConfigError, Keys, KeysError, Problem, Quarantine, QuarantineCause, RequestError,
 };
 
-/// The reason for a timeout of the TLS handshake.
-pub(crate) const NO_TLS_ANSWER: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the \
-    network may drop packets. If this port has no TLS, use redis:// or redis+sentinel://";
-
-/// Replaces [`NO_TLS_ANSWER`] for a primary. The sentinels have answered with TLS, so the URL is right.
-pub(crate) const PRIMARY_WITHOUT_TLS: &str = "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network \
-    may drop packets. If this port has no TLS, let the sentinels watch the TLS port, and set tls-replication yes";
-
 /// Why a client could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {

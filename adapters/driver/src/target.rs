@@ -22,7 +22,6 @@ use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, Lookups, OnStep, Rotation, connect};
-use crate::error::{NO_TLS_ANSWER, PRIMARY_WITHOUT_TLS};
 use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -56,6 +55,12 @@ const CHUNK: usize = 1_024;
 
 /// The most reads in one poll. A sentinel that sends more is dropped, so that it can't block other tasks.
 const READS: usize = 64;
+
+/// What to do if the port in a URL has no TLS.
+const CHANGE_URL: &str = "use redis:// or redis+sentinel://";
+
+/// What to do if the port of a primary has no TLS. The sentinels have answered with TLS, so the URL is right.
+const CHANGE_SENTINELS: &str = "let the sentinels watch the TLS port, and set tls-replication yes";
 
 /// How a node is found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +121,7 @@ impl Target {
     ) -> io::Result<(Box<dyn Stream>, Rotation, Option<Moved>)> {
         let sentinels = match self {
             Self::Fixed(at) => {
-                let (stream, rotation) = connect(runtime, lookups, at, on_step).await?;
+                let (stream, rotation) = connect(runtime, lookups, at, CHANGE_URL, on_step).await?;
                 return Ok((stream, rotation, None));
             }
             Self::Watched(sentinels) => sentinels,
@@ -127,13 +132,11 @@ impl Target {
         log::guarded(
             || tracing::info!(name = sentinels.name, %primary, %sentinel, "a sentinel names the primary"),
         );
-        let explain = |why: &str| {
-            let why = why.replace(NO_TLS_ANSWER, PRIMARY_WITHOUT_TLS);
-            format!("primary {primary}: {why} (sentinel {sentinel} has named it)")
-        };
+        let explain =
+            |why: &str| format!("primary {primary}: {why} (sentinel {sentinel} has named it)");
         let on_step = |reason: &str| on_step(&explain(reason));
         // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
-        let connecting = connect(runtime, lookups, &primary, &on_step);
+        let connecting = connect(runtime, lookups, &primary, CHANGE_SENTINELS, &on_step);
         let connected = match select(pin!(connecting), pin!(watch.moved())).await {
             Either::Left((connected, _)) => connected,
             Either::Right((moved, _)) => return Err(moved),
@@ -532,13 +535,20 @@ impl SentinelListener {
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
-        let (mut stream, rotation) =
-            match connect(&self.runtime, &self.lookups, &self.address, &|_| ()).await {
-                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
-                    return Err(self.explain(&sentinel, error));
-                }
-                connected => connected?,
-            };
+        let (mut stream, rotation) = match connect(
+            &self.runtime,
+            &self.lookups,
+            &self.address,
+            CHANGE_URL,
+            &|_| (),
+        )
+        .await
+        {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
+                return Err(self.explain(&sentinel, error));
+            }
+            connected => connected?,
+        };
         self.rotation = rotation;
         let mut output = BytesMut::new();
         sentinel.encode(&mut output);

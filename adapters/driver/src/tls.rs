@@ -22,7 +22,6 @@ use futures_rustls::rustls::{
 use futures_util::{AsyncRead, AsyncWrite};
 use rustls_platform_verifier::BuilderVerifierExt;
 
-use crate::error::NO_TLS_ANSWER;
 use crate::log;
 use crate::runtime::{Runtime, Stream, within};
 use crate::watched::locked;
@@ -210,7 +209,7 @@ impl Tls {
         Ok(Arc::clone(self.config.get_or_init(|| Arc::new(config))))
     }
 
-    /// Starts TLS on a connection to `host`.
+    /// Starts TLS on a connection to `host`. `advice` tells the user what to do if the port has no TLS.
     ///
     /// # Errors
     /// The certificate of the server is not trusted, or the server does not speak TLS.
@@ -219,9 +218,14 @@ impl Tls {
         runtime: &dyn Runtime,
         stream: Box<dyn Stream>,
         host: &str,
+        advice: &str,
         on_step: impl Fn(&str),
     ) -> io::Result<Box<dyn Stream>> {
-        on_step(NO_TLS_ANSWER);
+        let no_answer = format!(
+            "the server does not answer the TLS handshake: it may be frozen or overloaded, or the network may drop packets. \
+             If this port has no TLS, {advice}"
+        );
+        on_step(&no_answer);
         let name = match &self.server_name {
             Some(name) => name.clone(),
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
@@ -241,7 +245,7 @@ impl Tls {
                 Ok(Box::new(Encrypted::new(stream)))
             }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                Err(io::Error::other(NO_TLS_ANSWER))
+                Err(io::Error::other(no_answer))
             }
             Err(error)
                 if error.kind() == io::ErrorKind::UnexpectedEof
