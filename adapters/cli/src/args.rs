@@ -24,8 +24,7 @@ use clap::{
 };
 use quorlock_groups::Placement;
 use quorlock_tokio::{
-    ConfigError, Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Timing,
-    Ttl,
+    Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Timing, Ttl,
 };
 use serde::{Deserialize, Serialize};
 
@@ -797,15 +796,9 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 /// Checks the limits that the client of `run` has. The other subcommands shorten this timeout, so their clients would accept more.
 fn replica_timeout(text: &str) -> Result<Duration, String> {
-    let (timeout, round_timeout) = (duration(text)?, Timing::DEFAULT.round_timeout);
-    if !(Duration::from_millis(1)..round_timeout).contains(&timeout) {
-        let error = ConfigError::ReplicaTimeout {
-            timeout,
-            round_timeout,
-        };
-        return Err(error.to_string());
-    }
-    Ok(timeout)
+    let timeout = duration(text)?;
+    let checked = Timing::DEFAULT.check_replica_timeout(timeout);
+    checked.map(|()| timeout).map_err(|error| error.to_string())
 }
 
 /// Checks that `quorlock` can end a command in time with this lease.

@@ -92,9 +92,8 @@ impl Replication {
         let used = self
             .preceding_wait()
             .map_or(Duration::ZERO, |it| it.timeout);
-        let timeout = self.timeout.saturating_sub(used);
         // 0 would mean no timeout
-        let timeout = Self { timeout, ..self }.millis().unwrap_or(1);
+        let timeout = wait_millis(self.timeout.saturating_sub(used)).unwrap_or(1);
         if self.fsync {
             encode::array(out, 4);
             encode::bulk(out, b"WAITAOF");
@@ -151,10 +150,10 @@ impl Replication {
         }
         answer
     }
+}
 
-    /// The timeout in milliseconds; `None` if it is too short or too long for servers.
-    pub(crate) fn millis(self) -> Option<u32> {
-        let millis = u32::try_from(self.timeout.as_millis()).ok();
-        millis.filter(|millis| *millis > 0)
-    }
+/// The timeout of `WAIT` in milliseconds; `None` if it is too short or too long for servers.
+pub(crate) fn wait_millis(timeout: Duration) -> Option<u32> {
+    let millis = u32::try_from(timeout.as_millis()).ok();
+    millis.filter(|millis| *millis > 0)
 }
