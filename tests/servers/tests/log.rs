@@ -118,7 +118,8 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     block_on(guard.lost());
     let lines = || lines_with(&["WARN", "`deleted`"]);
     wait_until("two warnings", || lines().len() == 2);
-    assert!(lines()[0].contains("lease not renewed"), "{:?}", lines());
+    let words = "lease not renewed, but the lock is not lost yet";
+    assert!(lines()[0].contains(words), "{:?}", lines());
 }
 
 /// The old credentials still work, so nothing else would warn the operator before they expire.
