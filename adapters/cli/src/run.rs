@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
-use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Ticket};
+use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Ticket};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
@@ -370,10 +370,6 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         | AcquireError::Rejected { .. }
         | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
-    let replication = args.votes.replicas.replication();
-    let mut problems = error.refusal().into_iter().flat_map(|it| &it.problems);
-    let is_not_on_disk = replication.is_some_and(|it| it.fsync)
-        && problems.any(|(_, it)| matches!(it, Problem::TooFewReplicas { .. }));
     let error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")
@@ -390,9 +386,6 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
                  set back. See `quorlock status`"
             )
         }
-        _ if is_not_on_disk => format!(
-            "{error}. Check that the replicas are connected. With --replica-fsync, they need appendonly yes too, and no server may have appendfsync no"
-        ),
         _ => error.to_string(),
     };
     Failed::new(exit, error)

@@ -603,7 +603,8 @@ impl Acquisition {
             }
             // the node has the key, and gets a release at the end of the round or the lease
             Ok(AcquireReply::TooFewReplicas { got, wanted }) => {
-                (Vote::Failed, Problem::TooFewReplicas { got, wanted })
+                let fsync = cx.config.replication.is_some_and(|it| it.fsync);
+                (Vote::Failed, Problem::TooFewReplicas { fsync, got, wanted })
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::FailedWithoutKey, problem),

@@ -74,6 +74,8 @@ pub enum Problem {
     TokenTooLow,
     /// The node has granted the lock, but too few replicas got it in time.
     TooFewReplicas {
+        /// Whether only a lock on disk counts. See [`Replication::fsync`](crate::Replication::fsync).
+        fsync: bool,
         /// The replicas that have it.
         got: u32,
         /// The replicas that must have it.
@@ -200,10 +202,15 @@ impl fmt::Display for Problem {
             ),
             Self::Server(error) => write!(f, "{error}"),
             Self::Silent => f.write_str("no answer"),
-            Self::TooFewReplicas { got, wanted } => write!(
-                f,
-                "it granted, but only {got} of {wanted} replicas confirmed the lock in time"
-            ),
+            Self::TooFewReplicas { fsync, got, wanted } => {
+                write!(f, "it granted, but only {got} of {wanted} replicas confirmed the lock in time")?;
+                if *fsync {
+                    f.write_str(
+                        ": check that they are connected and have appendonly yes, and that no server has appendfsync no",
+                    )?;
+                }
+                Ok(())
+            }
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TokenTooHigh => {
                 f.write_str("its clock is far behind the clocks or the token counters of the other nodes: synchronise the clocks")

@@ -160,7 +160,11 @@ fn a_grant_that_too_few_replicas_have_is_released() {
         wire.receive(&[DONE, count].concat());
         let failed = failure_after_warning(&mut wire);
         assert_eq!(failed.reason, AcquireFailure::Unreachable);
-        let short = Problem::TooFewReplicas { got: 0, wanted: 1 };
+        let short = Problem::TooFewReplicas {
+            fsync: false,
+            got: 0,
+            wanted: 1,
+        };
         let words = "it granted, but only 0 of 1 replicas confirmed the lock in time";
         assert_eq!(short.to_string(), words);
         assert_eq!(failed.problems, [(node(0), short)]);
@@ -851,7 +855,11 @@ fn a_node_that_waits_for_its_replica_again_is_not_called_silent() {
     wire.receive(DONE);
     wire.to(at(7_500));
     let failed = failure(wire.events().pop().unwrap());
-    let problem = Problem::TooFewReplicas { got: 0, wanted: 1 };
+    let problem = Problem::TooFewReplicas {
+        fsync: false,
+        got: 0,
+        wanted: 1,
+    };
     assert_eq!(failed.problems, [(node(0), problem)]);
 }
 

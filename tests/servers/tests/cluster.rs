@@ -442,7 +442,11 @@ fn lag_and_fail_over(plain: &Options, replication: Option<Replication>) -> Histo
             Ok(guard) => record("client", guard),
             Err(error) => {
                 let problems = &error.refusal().expect("answers").problems;
-                let short = Problem::TooFewReplicas { got: 0, wanted: 1 };
+                let short = Problem::TooFewReplicas {
+                    fsync: false,
+                    got: 0,
+                    wanted: 1,
+                };
                 assert_eq!(problems.first().expect("a problem").1, short, "{error}");
             }
         }

@@ -35,7 +35,14 @@ pub fn a_grant_needs_the_replica(adapter: &dyn Adapter) {
     replica.resume();
     let problems = &error.refusal().unwrap().problems;
     assert!(
-        matches!(problems[0].1, Problem::TooFewReplicas { got: 0, wanted: 1 }),
+        matches!(
+            problems[0].1,
+            Problem::TooFewReplicas {
+                fsync: false,
+                got: 0,
+                wanted: 1
+            }
+        ),
         "{error}"
     );
     let report = block_on(client.close(Duration::from_secs(5)));

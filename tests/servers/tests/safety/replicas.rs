@@ -140,7 +140,11 @@ fn a_lock_on_too_few_replicas_is_released(plain: &Options) {
             .try_acquire()
             .await
             .expect_err("no replica has confirmed");
-        let short = Problem::TooFewReplicas { got: 0, wanted: 1 };
+        let short = Problem::TooFewReplicas {
+            fsync: false,
+            got: 0,
+            wanted: 1,
+        };
         assert_eq!(*problem(&error), short, "{error}");
         // sends the release to the replica
         let report = client.close(PATIENCE).await;
