@@ -230,6 +230,8 @@ fn stray(word: &[u8]) -> Option<&'static str> {
         let login_and_host = after_scheme.split('/').next().unwrap_or_default();
         login_and_host.starts_with(':')
             || login_and_host.contains('@')
+            // a password may contain `/`
+            || login_and_host.contains(':') && after_scheme.contains('@')
             || has("password=")
             || has("pass=")
     };
