@@ -353,7 +353,7 @@ pub(crate) fn why_unknown(lock: &LockStatus) -> Option<String> {
 }
 
 /// The first digits of the owner that holds a lock.
-pub(crate) fn client_id(lock: &LockStatus) -> Option<String> {
+fn client_id(lock: &LockStatus) -> Option<String> {
     match &lock.holder {
         Holder::Held { owner, .. } => text(owner).get(..ID).map(str::to_owned),
         Holder::Blocked(_) | Holder::Done(_) | Holder::Free | Holder::Unknown => None,

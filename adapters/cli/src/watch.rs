@@ -14,11 +14,11 @@ use tokio::time::sleep;
 use crate::args::LockArgs;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
-use crate::observer::{Observer, client_id, why_unknown};
+use crate::observer::{Holding, Observer, why_unknown};
 use crate::report::{Fields, printable, unix_millis, written};
 
-/// The time between two requests to the nodes.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The time from the start of one request to the start of the next one.
+const PERIOD: Duration = Duration::from_millis(250);
 
 /// The longest wait for the name of a holder, whatever `--wait` says.
 const NAME_LIMIT: Duration = Duration::from_secs(2);
@@ -41,9 +41,10 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     observer.connect_all(&args.ask, &group).await?;
     let mut out = io::stdout();
     let is_live = out.is_terminal() && !args.ask.json;
-    let (mut former, mut line) = (None, String::new());
+    let (mut former, mut since, mut line) = (String::new(), String::new(), String::new());
     let mut ask_at = Instant::now();
     loop {
+        let began = Instant::now();
         let status = observer.client.inspect(&args.key).await;
         let status = status.map_err(Failed::usage)?;
         let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
@@ -53,8 +54,8 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
         }
         let lock = observer.holding(&status);
         let mut text = String::new();
-        // two clients may have the same name and address
-        let seen = Some((lock.state.clone(), client_id(&status)));
+        // without the name: two clients may have the same one, and a name may be found late
+        let seen = Holding::new(&status.holder, None).state;
         let is_new = seen != former;
         former = seen;
         if is_new {
@@ -62,13 +63,13 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
                 // keeps the previous state as a line of its own, without the remaining time
                 text = format!("{CLEAR}{line}\n");
             }
-            let now = format_rfc3339_seconds(now);
-            line = printable(&format!("{now} {}", lock.state));
+            since = format_rfc3339_seconds(now).to_string();
             if let Some(error) = why_unknown(&status) {
                 // a line of its own, because a terminal may be too narrow for both
-                text.push_str(&(printable(&format!("{now} {error}")) + "\n"));
+                text.push_str(&(printable(&format!("{since} {error}")) + "\n"));
             }
         }
+        line = printable(&format!("{since} {}", lock.state));
         if is_live {
             let columns = tcgetwinsize(&out).map_or(0, |size| size.ws_col);
             let columns = if columns == 0 { COLUMNS } else { columns };
@@ -85,7 +86,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
         if is_closed(&out) {
             return Ok(Exit::SUCCESS);
         }
-        sleep(PAUSE).await;
+        sleep(PERIOD.saturating_sub(began.elapsed())).await;
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use quorlock_resp::{CommandDecoder, DecodeLimits};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::proxy::{Door, Proxy};
-use quorlock_tests::servers::{Fleet, Server};
+use quorlock_tests::servers::{Fleet, Server, calls};
 use quorlock_tests::turn;
 use rustix::process::Signal;
 
@@ -198,12 +198,7 @@ fn the_list_asks_once_for_holders_that_are_gone() {
         connection.call(&["SET", &format!("key-{number}"), &owner, "PX", "600000"]);
     }
     assert_eq!(list(&fleet, &[]).stdout.lines().count(), 1_100);
-    let statistics = connection.call(&["INFO", "commandstats"]);
-    let statistics = String::from_utf8_lossy(statistics.bytes());
-    assert!(
-        statistics.contains("cmdstat_client|list:calls=1,"),
-        "{statistics}"
-    );
+    assert_eq!(calls(&fleet[0], "client|list"), 1);
 }
 
 /// A program may allow longer keys than the command does.
@@ -314,6 +309,41 @@ fn a_long_wait_does_not_make_watch_wait_long_for_a_name() {
     assert!(told.contains("held by"), "{told}");
 }
 
+/// A script would take a second line for a new holder.
+#[test]
+fn a_name_that_comes_late_is_no_change() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let proxy = Proxy::start(fleet[0].address());
+    let watch = Running::start(quorlock_on("watch", &[proxy.url()], &["--json", "key"]));
+    thread::sleep(Duration::from_secs(1));
+    proxy.switch_door(Door::Reset);
+    let _holder = hold_as(&fleet[0], "billing", "a");
+    thread::sleep(Duration::from_secs(1));
+    proxy.heal();
+    thread::sleep(Duration::from_secs(1));
+    watch.signal(Signal::INT);
+    let changes = watch.finish().answers();
+    let states = changes.iter().map(|it| it["state"].as_str().unwrap());
+    assert_eq!(states.collect::<Vec<_>>(), ["free", "held"]);
+}
+
+/// Each request waits 200 ms for the silent node. That time must be a part of the pause, and not be added to it.
+#[test]
+fn a_silent_node_does_not_make_watch_ask_less_often() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &["key"]));
+    thread::sleep(Duration::from_secs(1));
+    fleet[2].pause();
+    let before = calls(&fleet[0], "pttl");
+    thread::sleep(Duration::from_secs(3));
+    let requests = calls(&fleet[0], "pttl") - before;
+    watch.signal(Signal::INT);
+    watch.finish();
+    assert!((9..=16).contains(&requests), "{requests}");
+}
+
 /// Otherwise the memory of a long `watch` grows with each new holder.
 #[test]
 fn the_name_of_a_former_holder_that_is_gone_is_forgotten() {
@@ -355,9 +385,10 @@ fn new_holders_are_named_after_the_password_has_changed() {
     thread::sleep(Duration::from_secs(1));
     // the file gets the new password before the server does
     fs::write(&file, "new").unwrap();
-    let _holder = hold_as(&fleet[0], "billing", "a");
+    let _nameless = hold_as(&fleet[0], "orders", "a");
     thread::sleep(Duration::from_secs(1));
     set_password("new");
+    let _holder = hold_as(&fleet[0], "billing", "b");
     thread::sleep(Duration::from_secs(1));
     watch.signal(Signal::INT);
     let told = watch.finish().stdout;
