@@ -325,17 +325,9 @@ impl Observer {
             return Some(url.clone());
         }
         let seed = self.urls.first()?;
-        match (seed.target(), name.parse::<NodeUrl>().ok()?.target()) {
-            (
-                Target::Fixed(Address::Tcp { tls, .. }),
-                Target::Fixed(Address::Tcp { host, port, .. }),
-            ) => Some(seed.at(Target::Fixed(Address::Tcp {
-                host: host.clone(),
-                port: *port,
-                tls: tls.clone(),
-            }))),
-            _ => None,
-        }
+        let scheme = if seed.config().tls { "rediss" } else { "redis" };
+        let node: NodeUrl = format!("{scheme}://{name}").parse().ok()?;
+        Some(seed.at(node.target().clone()))
     }
 }
 

@@ -12,7 +12,8 @@ use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tests::{make_pipe, ports, turn};
 use rustix::process::Signal;
 
-use crate::support::{Marks, Running, outcome, quorlock_on, run_on};
+use crate::observed::hold_as;
+use crate::support::{Marks, Running, outcome, quorlock_on, run_on, wait_until};
 
 #[test]
 fn a_program_runs_under_a_lock_on_an_encrypted_node() {
@@ -69,6 +70,38 @@ fn a_program_runs_under_a_lock_on_an_encrypted_node() {
     );
     let missing = run(&["--ca-file", "missing.pem"]).stderr;
     assert_eq!(missing.matches("missing.pem").count(), 1, "{missing}");
+}
+
+/// `list` opens its own connection to each primary. This one has another name than the seed.
+#[test]
+fn the_list_reads_a_primary_that_is_no_seed_over_tls() {
+    let _turn = turn::take();
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = certificates
+        .secure(Options::new(), port)
+        .with_binary(Make::Redis7.program().unwrap())
+        .with_line("tls-auth-clients no")
+        .with_line("cluster-enabled yes")
+        .with_line(format!("cluster-port {}", ports::free()))
+        .with_line("cluster-announce-ip 127.0.0.1")
+        .with_line("tls-cluster yes");
+    let server = Server::start_young(&options);
+    Connection::to(&server).add_slots(0..16_384);
+    wait_until("a cluster that is up", || {
+        let reply = Connection::to(&server).call(&["GET", "key"]);
+        reply.value().as_error().is_none().then_some(())
+    });
+    let _holder = hold_as(&server, "billing", "a");
+    let authority = certificates.path("ca.pem").display().to_string();
+    let seed = [format!("rediss://localhost:{port}")];
+    let options = [
+        "--cluster",
+        "--ca-file",
+        &authority,
+        "--server-name=127.0.0.1",
+    ];
+    let told = outcome(quorlock_on("list", &seed, &options));
+    assert!(told.stdout.contains("held by billing"), "{}", told.stderr);
 }
 
 /// Starts a holder with a lease of 2 s. Each of these variables names a file.
