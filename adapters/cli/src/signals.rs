@@ -49,12 +49,8 @@ impl Signals {
     /// The process has no file descriptor left.
     pub(crate) fn start() -> io::Result<Self> {
         let status = own_status();
-        let taken = (1..32).filter(|number| {
-            let signal = Signal::from_named_raw(*number);
-            signal == Some(Signal::CHILD)
-                || signal.is_some_and(|signal| !LEFT_ALONE.contains(&signal))
-                    && !ignored_in(&status, *number)
-        });
+        let taken = caught().filter(|it| *it == SIGCHLD || !ignored_in(&status, *it as i32));
+        let taken = taken.map(|it| it as i32);
         let (read, write) = UnixStream::pair()?;
         // `signal_hook` drops a signal that comes while it installs the handler, so signals have to wait
         let mut blocked = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
