@@ -1,8 +1,10 @@
 //! Tests a loop around [`quorlock_core::CoreClient`] for the usual mistakes, over real sockets.
 
 use core::net::SocketAddr;
+use core::panic::AssertUnwindSafe;
 use core::time::Duration;
 use std::io;
+use std::panic::{catch_unwind, resume_unwind};
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::thread;
 use std::time::Instant;
@@ -36,7 +38,7 @@ pub enum Mistake {
          sleeps"
     )]
     LateRelease(Duration),
-    /// The loop has ended with an error, or a node could not start.
+    /// The loop has ended with an error, or has not ended in time. Or a node could not start.
     #[error("the loop has failed: {0}")]
     Failed(#[from] io::Error),
     /// The loop has ended without acquiring the lock.
@@ -76,16 +78,20 @@ const SHORT: Duration = Duration::from_millis(50);
 const FROZEN: Duration = Duration::from_secs(4);
 /// How long a release may take on a busy machine.
 const SLACK: Duration = Duration::from_millis(500);
+/// How long one trial may take.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Runs a loop with nodes that behave badly, and checks on the nodes what it does. The loop must draw a random client id,
 /// use all nodes, renew in time, connect again after a connection was closed, not wait for one frozen node of three,
 /// and release at once. This takes about 8 seconds.
 ///
-/// `run` must carry out a [`Trial`] from beginning to end. It may do so in another process.
+/// `run` must carry out a [`Trial`] from beginning to end. It is called on another thread, and may start a process. If a trial
+/// takes longer than 20 seconds, that is a mistake too. This function returns then, but it can't stop that thread or process.
 ///
 /// # Errors
 /// The first mistake.
-pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mistake> {
+pub fn try_loop(run: impl FnMut(&Trial) -> io::Result<()> + Send + 'static) -> Result<(), Mistake> {
+    let mut run = with_time_limit(run);
     let first = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
     first.ended?;
     let second = try_once(&mut run, &start(1)?, SHORT, |_| {})?;
@@ -125,6 +131,27 @@ pub fn try_loop(mut run: impl FnMut(&Trial) -> io::Result<()>) -> Result<(), Mis
         servers.iter().for_each(Server::cut_next_reply);
     })?;
     cut.check(LONG, Mistake::NotReconnected)
+}
+
+/// Moves `run` to its own thread, so that a trial ends even if the loop does not. A panic of the loop is passed on.
+fn with_time_limit(
+    mut run: impl FnMut(&Trial) -> io::Result<()> + Send + 'static,
+) -> impl FnMut(&Trial) -> io::Result<()> {
+    let ((order, trials), (report, results)) = (mpsc::channel(), mpsc::channel());
+    thread::spawn(move || {
+        let mut trials = trials.iter();
+        trials.try_for_each(|trial| report.send(catch_unwind(AssertUnwindSafe(|| run(&trial)))))
+    });
+    move |trial| {
+        order.send(trial.clone()).map_err(io::Error::other)?;
+        let result = results.recv_timeout(PATIENCE).map_err(|_| {
+            io::Error::other(format!(
+                "it has not ended after {PATIENCE:?}: tell the client when a connection opens and when it ends, and give it a \
+                 clock that runs at the real speed"
+            ))
+        })?;
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    }
 }
 
 /// What the nodes have seen of a lock, and how the loop has ended.

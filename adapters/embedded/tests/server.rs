@@ -283,14 +283,25 @@ fn a_loop_that_panics_does_not_hang() {
     quorlock_embedded::try_loop(|_| panic!("a fault of the loop")).ok();
 }
 
+#[test]
+fn a_loop_that_never_ends_is_reported() {
+    let tried = quorlock_embedded::try_loop(|_| {
+        loop {
+            thread::park();
+        }
+    });
+    let mistake = tried.unwrap_err().to_string();
+    assert!(mistake.contains("has not ended"), "{mistake}");
+}
+
 /// Tries a loop that calls `at` in each phase of a trial. It sends the commands of a phase only to the nodes that it `uses` then,
 /// and never waits for the third node.
 fn try_with(
-    uses: impl Fn(&str, usize) -> bool,
-    at: impl Fn(&str, &Trial) -> io::Result<()>,
+    uses: impl Fn(&str, usize) -> bool + Send + 'static,
+    at: impl Fn(&str, &Trial) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Mistake> {
     let mut runs = 0;
-    quorlock_embedded::try_loop(|trial| {
+    quorlock_embedded::try_loop(move |trial| {
         runs += 1;
         let (key, owner) = (trial.key.as_bytes(), format!("{runs}-1"));
         let send = |phase: &str, command: &[&[u8]]| {
@@ -326,8 +337,8 @@ fn all_nodes(_phase: &str, _node: usize) -> bool {
 }
 
 /// The mistake of a loop that blocks on each node in this phase.
-fn blocking_in(phase: &str) -> Mistake {
-    let block = |now: &str, trial: &Trial| {
+fn blocking_in(phase: &'static str) -> Mistake {
+    let block = move |now: &str, trial: &Trial| {
         for node in trial.nodes.iter().filter(|_| now == phase) {
             Client::connect(*node).call(&[b"PING"]);
         }
@@ -339,7 +350,7 @@ fn blocking_in(phase: &str) -> Mistake {
 #[test]
 fn a_loop_that_leaves_out_a_node_is_noticed() {
     for used in [1, 2] {
-        let mistake = try_with(|_, node| node < used, |_, _| Ok(())).unwrap_err();
+        let mistake = try_with(move |_, node| node < used, |_, _| Ok(())).unwrap_err();
         assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
     }
 }

@@ -161,12 +161,13 @@ fn addresses(servers: &[Server]) -> Vec<String> {
 /// The example makes none of the mistakes that `try_loop` knows.
 fn makes_no_known_mistake(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
-    let tried = try_loop(|task: &Trial| {
+    let (program, path) = (program.to_owned(), directory.path().to_owned());
+    let tried = try_loop(move |task: &Trial| {
         let nodes: Vec<_> = task.nodes.iter().map(ToString::to_string).collect();
         let mut child = start(
-            program,
+            &program,
             &Work {
-                file: &directory.path().join(&task.key),
+                file: &path.join(&task.key),
                 times: 1,
                 hold: task.hold,
                 lease: task.lease,
