@@ -419,16 +419,17 @@ fn join(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult 
     }
     let (session, limits) = (&mut *call.session, call.node.config.limits);
     let before = session.channels.len() + session.slot_channels.len();
-    let old = session.channels.iter().chain(&session.slot_channels);
-    let used: usize = old.map(Bytes::len).sum();
     let known = session.channels_of(scope);
     let new: BTreeSet<_> = channels.iter().filter(|it| !known.contains(*it)).collect();
     if before + new.len() > limits.channels {
         return Err(Failure::fixed("ERR max number of channels reached"));
     }
-    if used + new.iter().map(|it| it.len()).sum::<usize>() > limits.memory {
+    let bytes = session.channel_bytes + new.iter().map(|it| it.len()).sum::<usize>();
+    if bytes > limits.memory {
         return Err(Failure::fixed("OOM the names of the channels are too long"));
     }
+    session.channel_bytes = bytes;
+    let known = session.channels_of(scope);
     let answers = channels.iter().map(|name| {
         // an argument is a slice of a larger buffer, which would stay in memory
         known.insert(Bytes::copy_from_slice(name));
@@ -444,11 +445,8 @@ fn leave(call: &mut Call<'_>, scope: Scope, channels: &[Bytes]) -> CommandResult
         [] => known.iter().cloned().collect(),
         named => named.to_vec(),
     };
-    let answers = names.into_iter().map(|name| {
-        known.remove(&name);
-        scope.confirm("unsubscribe", Some(name), known.len())
-    });
-    Ok(Response::Sequence(answers.collect()))
+    let leave = |name| call.session.unsubscribe(scope, name);
+    Ok(Response::Sequence(names.into_iter().map(leave).collect()))
 }
 
 fn deliver(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) -> Response {

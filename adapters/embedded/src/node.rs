@@ -251,9 +251,7 @@ impl Node {
             let all = session.slot_channels.iter().cloned();
             let lost: Vec<_> = all.filter(|it| !view.is_mine(HashSlot::of(it))).collect();
             for name in lost {
-                session.slot_channels.remove(&name);
-                let left = session.slot_channels.len();
-                let message = Scope::Slot.confirm("unsubscribe", Some(name), left);
+                let message = session.unsubscribe(Scope::Slot, name);
                 message.encode(&mut session.pushed, session.protocol);
                 self.with_messages.insert(*id);
             }
@@ -417,6 +415,8 @@ pub(crate) struct ServerSession {
     pub(crate) channels: BTreeSet<Bytes>,
     /// Its subscriptions to the channels of hash slots. These are other channels, even if they have the same names.
     pub(crate) slot_channels: BTreeSet<Bytes>,
+    /// The total length of the names of both kinds of channels.
+    pub(crate) channel_bytes: usize,
     /// The node reads no more requests, and closes the connection after the last output.
     pub(crate) closing: bool,
     pub(crate) database: u8,
@@ -440,6 +440,7 @@ impl ServerSession {
             authenticated,
             channels: BTreeSet::new(),
             slot_channels: BTreeSet::new(),
+            channel_bytes: 0,
             closing: false,
             database: 0,
             id,
@@ -457,6 +458,14 @@ impl ServerSession {
             Scope::Everywhere => &mut self.channels,
             Scope::Slot => &mut self.slot_channels,
         }
+    }
+
+    /// Ends a subscription, if there is one. Returns the message for the client.
+    pub(crate) fn unsubscribe(&mut self, scope: Scope, name: Bytes) -> Response {
+        if self.channels_of(scope).remove(&name) {
+            self.channel_bytes -= name.len();
+        }
+        scope.confirm("unsubscribe", Some(name), self.channels_of(scope).len())
     }
 
     /// Sets the name of the connection. An empty name removes it.
