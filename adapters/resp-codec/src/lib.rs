@@ -47,6 +47,10 @@ impl codec::Decoder for ClientCodec {
         }
         Ok(frame)
     }
+
+    fn decode_eof(&mut self, input: &mut BytesMut) -> io::Result<Option<Frame>> {
+        at_end(self.decode(input)?, input)
+    }
 }
 
 impl<C: IntoIterator<Item: AsRef<[u8]>>> codec::Encoder<C> for ClientCodec {
@@ -95,6 +99,10 @@ impl codec::Decoder for ServerCodec {
 
     fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<CommandFrame>> {
         split_off(input, |input| self.decoder.decode(input))
+    }
+
+    fn decode_eof(&mut self, input: &mut BytesMut) -> io::Result<Option<CommandFrame>> {
+        at_end(self.decode(input)?, input)
     }
 }
 
@@ -158,4 +166,13 @@ fn split_off<T>(
         input.extend_from_slice(&rest);
     }
     frame.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Fails if the stream has ended, and the `rest` is only a part of a frame.
+fn at_end<T>(frame: Option<T>, rest: &[u8]) -> io::Result<Option<T>> {
+    if frame.is_none() && !rest.is_empty() {
+        let error = "the connection has ended in the middle of a frame";
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, error));
+    }
+    Ok(frame)
 }

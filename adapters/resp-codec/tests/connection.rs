@@ -131,6 +131,19 @@ fn a_connection_does_not_keep_the_memory_of_a_huge_frame() {
 }
 
 #[test]
+fn the_end_of_the_stream_inside_a_frame_is_an_unexpected_eof() {
+    fn check(mut codec: impl Decoder<Error = io::Error>) {
+        assert!(codec.decode_eof(&mut BytesMut::new()).unwrap().is_none());
+        let mut input = BytesMut::from("*1\r\n$4\r\nPING\r\n*1\r\n");
+        assert!(codec.decode_eof(&mut input).unwrap().is_some());
+        let error = codec.decode_eof(&mut input).err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+    check(ClientCodec::default());
+    check(ServerCodec::default());
+}
+
+#[test]
 fn a_connection_does_not_keep_the_memory_of_a_huge_write() {
     fn check<T>(mut codec: impl Encoder<T, Error = io::Error>, item: impl Fn() -> T) {
         let mut output = BytesMut::zeroed(8 << 20);
