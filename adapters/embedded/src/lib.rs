@@ -25,9 +25,11 @@
 //! * A request must be an array of bulk strings, and every line must end with CR LF. Inline commands are a protocol error.
 //! * `INFO` has only a few of the usual fields. It adds `quorlock_embedded_version` and `quorlock_first_incarnation`, see
 //!   [`ServerConfig::first_incarnation`].
-//! * `SUBSCRIBE` needs RESP3.
+//! * `SUBSCRIBE` needs RESP3. A subscriber that changes to RESP2 may still send all commands.
 //! * `KEYS` refuses a pattern if its length times the total length of the keys exceeds 2^30.
-//! * There is no `SCAN`, so `quorlock list` does not work. `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers.
+//! * Most commands that locks do not need are missing, such as `EXPIRE`, `MGET` and the subcommand `HELP`. There is no `SCAN` either,
+//!   so `quorlock list` does not work.
+//! * `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers without leading zeros.
 //! * Scripts do not call `TIME`, so they still work if it is [forbidden](ServerConfig::forbidden).
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
