@@ -63,7 +63,8 @@ impl Cli {
             let value = arg.get_env().and_then(env::var_os);
             // only --help-all shows the options that have a heading
             let is_common = arg.get_help_heading().is_none();
-            let arg = arg.hide_short_help(!is_common);
+            // a user may have put a password or a URL into any variable
+            let arg = arg.hide_short_help(!is_common).hide_env_values(true);
             // a flag that is off must not conflict with other options
             let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
             if value.is_some_and(|value| value.is_empty() || is_flag && is_off(value)) {
@@ -414,7 +415,7 @@ pub(crate) struct NodeArgs {
     pub(crate) shard_by: Placement,
 
     /// A file with the password for all nodes, whose URLs must not have USER:PASSWORD@. quorlock reads it again for each connection.
-    #[arg(long, env = "QUORLOCK_PASSWORD_FILE", hide_env_values = true)]
+    #[arg(long, env = "QUORLOCK_PASSWORD_FILE")]
     pub(crate) password_file: Option<PathBuf>,
 
     /// The user that has this password [default: the default user of the servers].
@@ -431,12 +432,7 @@ pub(crate) struct NodeArgs {
     pub(crate) cert_file: Option<PathBuf>,
 
     /// A PEM file with the private key of the client certificate.
-    #[arg(
-        long,
-        env = "QUORLOCK_KEY_FILE",
-        hide_env_values = true,
-        requires = "cert_file"
-    )]
+    #[arg(long, env = "QUORLOCK_KEY_FILE", requires = "cert_file")]
     pub(crate) key_file: Option<PathBuf>,
 
     /// The name in the certificates of the servers, if it is not the host of the URL.

@@ -416,6 +416,7 @@ fn a_password_in_the_wrong_place_is_not_shown() {
     let mut help = quorlock_on("status", &[], &["--help-all"]);
     help.env("QUORLOCK_PASSWORD_FILE", "s3cret");
     help.env("QUORLOCK_KEY_FILE", "s3cret");
+    help.env("QUORLOCK_CLUSTER", URL);
     let help = outcome(help).stdout;
     assert!(help.contains("QUORLOCK_KEY_FILE") && !help.contains("s3cret"));
     for key in [
