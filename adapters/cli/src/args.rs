@@ -237,7 +237,10 @@ fn stray(word: &[u8]) -> Option<&'static str> {
             || has("pass=")
     };
     let mut after_schemes = SCHEMES.iter().flat_map(|scheme| word.split(scheme).skip(1));
-    if is_url_form && word.parse::<NodeUrl>().is_ok() || after_schemes.any(has_password) {
+    let is_node = is_url_form && word.parse::<NodeUrl>().is_ok();
+    // the `:` before the password is missing, or the scheme is unknown
+    let has_login = has("@") && (SCHEMES.iter().any(|it| word.starts_with(it)) || has("://:"));
+    if is_node || has_login || after_schemes.any(has_password) {
         return Some(STRAY_URL);
     }
     has("-----begin ").then_some(STRAY_PEM)
