@@ -564,7 +564,8 @@ fn redacted(url: &str) -> String {
     shown.escape_debug().to_string()
 }
 
-/// The text before the colon, if the text after it may be a password. That is so if it is not a number, or if the host is empty.
+/// The text before the colon, if the text after it may be a password. That is so if it is not a number of up to five digits, or if the
+/// host is empty.
 fn host_before_secret(address: &str) -> Option<&str> {
     let is_ip = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let brackets = address
@@ -572,7 +573,10 @@ fn host_before_secret(address: &str) -> Option<&str> {
         .filter(|end| address.get(1..*end).is_some_and(is_ip));
     let mut colons = address.match_indices(':').map(|(at, _)| at);
     let (host, port) = address.split_at(colons.find(|at| Some(*at) > brackets)?);
-    (!is_ip(address) && (host.is_empty() || !is_number(port.get(1..)?))).then_some(host)
+    let is_port = port
+        .get(1..)
+        .is_some_and(|it| is_number(it) && it.len() <= 5);
+    (!is_ip(address) && (host.is_empty() || !is_port)).then_some(host)
 }
 
 /// Hides the value of a parameter. Also hides an unknown name, which may be the end of a password that contains `&`.
@@ -922,6 +926,7 @@ mod tests {
             ("redis://:pass", "redis://:***"),
             ("redis://user:pass", "redis://user:***"),
             ("redis://:12", "redis://:***"),
+            ("redis://user:90817263", "redis://user:***"),
             ("a:b://c@h", "***@h"),
             ("redis://${HOST}:1", "redis://${HOST}:1"),
             ("fe80::ab", "fe80::ab"),
