@@ -506,7 +506,12 @@ impl Acquisition {
             }
             places.nodes = places.nodes.union(on);
         }
-        Some(places.queue)
+        // the waiter can renew its place only after this round, which may take as long as the last one
+        let place_ttl = places.queue.place_ttl.saturating_add(cx.round_took);
+        Some(FairQueue {
+            place_ttl,
+            ..places.queue
+        })
     }
 
     fn on_vote(

@@ -35,7 +35,8 @@ pub enum Fairness {
     /// exclusion does not depend on the order.
     Queue {
         /// How long a place in the queue lasts: at least 10 ms, and on the nodes at most 49 days. The waiter renews its place two
-        /// to four times in each `place_ttl`. A crashed client can hold up the others for this long.
+        /// to four times in each `place_ttl`, but only once in each round. So the client adds the time of its last round. A crashed
+        /// client can hold up the others for as long as its place lasts.
         place_ttl: Duration,
     },
 }

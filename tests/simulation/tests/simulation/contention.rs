@@ -6,7 +6,7 @@ use core::time::Duration;
 use quorlock_core::{Fairness, Quorum, Replication, RestartCheck, Timing};
 use quorlock_simulation::plan::{
     Clock, Distance, Ending, Fault, FaultKind, Finish, Memory, Network, Operation, Plan, Replicas,
-    Settings, Weather,
+    Settings, Weather, Writes,
 };
 use quorlock_simulation::run;
 
@@ -442,4 +442,37 @@ fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
         run(&plan).tally.acquired
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [3; 5]);
+}
+
+/// Three clients beside the nodes take turns for 40 s, and hold the lock for half a second each time. A fourth client wants it once,
+/// and has these round trips in ms. The first node is down. The near clients must get four fifths of the 80 possible grants, and
+/// the distant client must get its lock.
+fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
+    for seed in 1..=4 {
+        let near = [1; 3];
+        let mut plan = regions(seed, &[round_trips, near, near, near], ms(40_000));
+        plan.settings.fairness = fairness;
+        plan.faults.push(down(0));
+        for it in &mut plan.operations {
+            (it.hold, it.finish) = (ms(500), Finish::Again);
+        }
+        let (every, thinking) = (ms(50), ms(1));
+        let distant = &mut plan.operations[0];
+        (distant.at, distant.finish) = (ms(1_000 + seed * 137), Finish::Release);
+        // only this client writes
+        distant.writes = Some(Writes { every, thinking });
+        let outcome = run(&plan);
+        assert_eq!(outcome.violation, None);
+        let (grants, writes) = (outcome.tally.acquired, outcome.tally.writes);
+        assert!(
+            grants >= 64 && writes > 0,
+            "seed {seed}: {grants} grants, {writes} writes"
+        );
+    }
+}
+
+/// The waiter renews its place only once in each round, and a round takes longer than `place_ttl`.
+#[test]
+fn a_distant_waiter_keeps_its_place() {
+    check_distant_waiter(Fairness::QUEUE, [1_200; 3]);
 }
