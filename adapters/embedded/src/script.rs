@@ -606,22 +606,25 @@ fn acquire_fair(run: &mut Run<'_, '_>) -> CommandResult {
     let others = places(&text).filter(|place| place.waiter != waiter && place.ends > us);
     let others: Vec<QueueEntry<'_>> = others.collect();
     let first = others.iter().min_by_key(|place| place.waiter);
-    let is_first = first.is_none_or(|first| !waiter.is_empty() && **waiter < *first.waiter);
-    if held == 0 && is_first {
-        if let Some(refusal) = run.refuse_token(1)? {
-            return Ok(run.answer(refusal));
+    let refusal = match first {
+        _ if held != 0 => (0, left),
+        Some(first) if waiter.is_empty() || *first.waiter <= **waiter => {
+            (-6, ceil_millis(first.ends - us))
         }
-        run.set(lock, run.text(1)?, run.number(2)?)?;
-        return Ok(run.granted());
-    }
+        _ => match run.refuse_token(1)? {
+            Some(too_low @ (-4, _)) => too_low,
+            Some(refusal) => return Ok(run.answer(refusal)),
+            None => {
+                run.set(lock, run.text(1)?, run.number(2)?)?;
+                return Ok(run.granted());
+            }
+        },
+    };
     if !waiter.is_empty() && !renew_place(run, queue, &text, waiter)? && others.len() < MOST_PLACES
     {
         join_queue(run, queue, &others, waiter, run.number(9)?);
     }
-    Ok(run.answer(match first {
-        Some(first) if held == 0 => (-6, ceil_millis(first.ends - us)),
-        _ => (0, left),
-    }))
+    Ok(run.answer(refusal))
 }
 
 fn release_fair(run: &mut Run<'_, '_>) -> CommandResult {

@@ -34,14 +34,17 @@ if not holder then
   end
   if not ends then
     refusal = refuse_token(1)
-    if refusal then
+    if not refusal then
+      redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+      return {1, 0, us}
+    end
+    -- A waiter whose token is too low gets a place too. Otherwise later waiters could raise the counter before each of its tries.
+    if refusal[1] ~= -4 then
       return refusal
     end
-    redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
-    return {1, 0, us}
   end
 end
-local answer = holder and {0, left, us} or {-6, math.ceil((ends - us) / 1000), us}
+local answer = refusal or holder and {0, left, us} or {-6, math.ceil((ends - us) / 1000), us}
 if waiter == '' then
   return answer
 end

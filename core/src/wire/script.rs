@@ -45,7 +45,7 @@ pub const ACQUIRE: Script = Script {
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "8206d14d1c3a21b51f7d01388b3539be6db40673",
+    sha: "aa0450336770d22e352f7e226e112d310aa1b71c",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 

@@ -476,3 +476,10 @@ fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
 fn a_distant_waiter_keeps_its_place() {
     check_distant_waiter(Fairness::QUEUE, [1_200; 3]);
 }
+
+/// The waiter has the key on its near node. The others get grants on the far node, and so raise its counter. At this distance,
+/// no token may be far enough ahead to pass it.
+#[test]
+fn a_waiter_whose_token_is_too_low_gets_a_place() {
+    check_distant_waiter(Fairness::QUEUE, [1, 1, 1_500]);
+}
