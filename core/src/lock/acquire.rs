@@ -773,7 +773,11 @@ impl Acquisition {
                 return self.ask_nodes_until(cx, round.ends);
             }
         }
-        history.immediate_retries = 0;
+        // A very slow node is still stalled when its refusal arrives, so the retry may ask no node. Then the round after the pause
+        // counts as the retry, and keeps the lead of the token.
+        if !round.asked.is_empty() {
+            history.immediate_retries = 0;
+        }
         history.counters.on_pause();
         let is_last = wait == Wait::Try || wait.deadline() <= cx.now || is_adopted_by_other;
         if is_last || reason == AcquireFailure::Rejected {

@@ -32,7 +32,8 @@ pub(crate) struct History {
     /// Protects the holder before this lock, if its key was deleted by hand.
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
-    /// How many rounds since the last pause have followed a lost one at once, mostly because the token was too low.
+    /// How many rounds in a row have followed a lost one at once, mostly because the token was too low. A pause resets it, unless
+    /// the round before the pause could ask no node.
     pub(super) immediate_retries: u32,
     /// Nodes that have shown since the last pause that they are alive. A split vote may wait for them even if they are
     /// stragglers. Normally only a grant shows that. In an adoption, or after a round has kept its grants, any answer except an
@@ -127,7 +128,11 @@ impl History {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ
-        let most = SLOW_NODE.min(Duration::from_micros(longest_lead(cx.config.max_ttl) / 2));
+        let mut most = Duration::from_micros(longest_lead(cx.config.max_ttl) / 2);
+        if self.immediate_retries == 1 {
+            // a long lead costs other locks a second round, and one slow round may only mean that this client was busy
+            most = most.min(SLOW_NODE);
+        }
         cx.now.duration_since(split.first_started).min(most)
     }
 

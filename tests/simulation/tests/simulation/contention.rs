@@ -483,3 +483,11 @@ fn a_distant_waiter_keeps_its_place() {
 fn a_waiter_whose_token_is_too_low_gets_a_place() {
     check_distant_waiter(Fairness::QUEUE, [1, 1, 1_500]);
 }
+
+/// As above, without a queue. After a second, the far node also counts as stalled.
+#[test]
+fn the_token_of_a_distant_waiter_passes_the_counter_of_its_far_node() {
+    for far in [900, 1_200] {
+        check_distant_waiter(Fairness::Off, [1, far, 1]);
+    }
+}
