@@ -504,14 +504,9 @@ impl Acquisition {
                 let since = server_us.saturating_sub(u64::try_from(waited).unwrap_or(u64::MAX));
                 places.queue.waiter = Some(WaiterId::new(since, cx.new_owner()));
             }
-            places.nodes = places.nodes.union(on);
+            places.note_asked(cx.now, on, cx.config.timing.round_timeout);
         }
-        // the waiter can renew its place only after this round, which may take as long as the last one
-        let place_ttl = places.queue.place_ttl.saturating_add(cx.round_took);
-        Some(FairQueue {
-            place_ttl,
-            ..places.queue
-        })
+        Some(places.next())
     }
 
     fn on_vote(

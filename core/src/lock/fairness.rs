@@ -15,6 +15,7 @@ use quorlock_resp::encode;
 
 use crate::nodes::id::NodeSet;
 use crate::owner::Owner;
+use crate::time::Instant;
 
 /// The order in which waiters of several clients get a lock. All clients must use the same order, because clients without a queue
 /// overtake those with one. And a client with a queue may starve the clients without one, if its own tasks always want the key.
@@ -35,8 +36,8 @@ pub enum Fairness {
     /// exclusion does not depend on the order.
     Queue {
         /// How long a place in the queue lasts: at least 10 ms, and on the nodes at most 49 days. The waiter renews its place two
-        /// to four times in each `place_ttl`, but only once in each round. So the client adds the time of its last round. A crashed
-        /// client can hold up the others for as long as its place lasts.
+        /// to four times in each `place_ttl`, unless slow nodes delay that. After a late renewal, its places last longer by that
+        /// delay, but at most by [`Timing::round_timeout`](crate::Timing). A crashed client can hold up the others until its place ends.
         place_ttl: Duration,
     },
 }
@@ -92,6 +93,10 @@ pub(crate) struct Places {
     pub(crate) queue: FairQueue,
     /// Nodes that may have a place for the waiter.
     pub(crate) nodes: NodeSet,
+    /// When the waiter should renew its places at the latest.
+    renewal_due: Instant,
+    /// The longest time by which a renewal was late, because of slow rounds or stalled nodes.
+    lateness: Duration,
 }
 
 impl Places {
@@ -103,6 +108,24 @@ impl Places {
                 place_ttl,
             },
             nodes: NodeSet::EMPTY,
+            renewal_due: Instant::NEVER,
+            lateness: Duration::ZERO,
+        }
+    }
+
+    /// Notes that the waiter asks these nodes for a place. A renewal counts as late by at most `limit`.
+    pub(crate) fn note_asked(&mut self, now: Instant, nodes: NodeSet, limit: Duration) {
+        let late = now.duration_since(self.renewal_due).min(limit);
+        self.lateness = self.lateness.max(late);
+        self.renewal_due = now + self.queue.place_ttl / 2;
+        self.nodes = self.nodes.union(nodes);
+    }
+
+    /// The place to ask for. It also lasts if the next renewal is as late as an earlier one.
+    pub(crate) const fn next(&self) -> FairQueue {
+        FairQueue {
+            place_ttl: self.queue.place_ttl.saturating_add(self.lateness),
+            ..self.queue
         }
     }
 }

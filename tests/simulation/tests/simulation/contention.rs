@@ -452,6 +452,8 @@ fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
         let near = [1; 3];
         let mut plan = regions(seed, &[round_trips, near, near, near], ms(40_000));
         plan.settings.fairness = fairness;
+        // a handshake takes several round trips
+        plan.settings.timing.connect_timeout = ms(10_000);
         plan.faults.push(down(0));
         for it in &mut plan.operations {
             (it.hold, it.finish) = (ms(500), Finish::Again);
@@ -471,17 +473,21 @@ fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
     }
 }
 
-/// The waiter renews its place only once in each round, and a round takes longer than `place_ttl`.
+/// The waiter can't renew its place within `place_ttl`: its round takes longer, or it must wait for a stalled node.
 #[test]
 fn a_distant_waiter_keeps_its_place() {
-    check_distant_waiter(Fairness::QUEUE, [1_200; 3]);
+    for round_trips in [[1_200; 3], [1, 2_000, 900]] {
+        check_distant_waiter(Fairness::QUEUE, round_trips);
+    }
 }
 
 /// The waiter has the key on its near node. The others get grants on the far node, and so raise its counter. At this distance,
 /// no token may be far enough ahead to pass it.
 #[test]
 fn a_waiter_whose_token_is_too_low_gets_a_place() {
-    check_distant_waiter(Fairness::QUEUE, [1, 1, 1_500]);
+    for far in [1_500, 2_000] {
+        check_distant_waiter(Fairness::QUEUE, [1, 1, far]);
+    }
 }
 
 /// As above, without a queue. After a second, the far node also counts as stalled.
