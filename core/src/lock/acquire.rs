@@ -765,7 +765,12 @@ impl Acquisition {
             if in_time && history.immediate_retries <= MOST_IMMEDIATE_RETRIES {
                 // the lock may be free, so the new round follows as soon as the nodes have capacity
                 history.note_round(cx, round);
-                return self.ask_nodes_until(cx, round.ends);
+                // The first waiter of a fair queue holds up all others until it wins. So it gets the time of a whole round, because
+                // the rest of this one may be less than a round trip.
+                return match self.waiter_id() {
+                    Some(_) => self.ask_nodes(cx),
+                    None => self.ask_nodes_until(cx, round.ends),
+                };
             }
         }
         // A very slow node is still stalled when its refusal arrives, so the retry may ask no node. Then the round after the pause

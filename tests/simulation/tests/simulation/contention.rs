@@ -447,16 +447,16 @@ fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
 /// Three clients beside the nodes take turns for 40 s, and hold the lock for half a second each time. A fourth client wants it once,
 /// and has these round trips in ms. The first node is down. The near clients must get four fifths of the 80 possible grants, and
 /// the distant client must get its lock.
-fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
+fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3], lease: Duration) {
     for seed in 1..=4 {
         let near = [1; 3];
         let mut plan = regions(seed, &[round_trips, near, near, near], ms(40_000));
-        plan.settings.fairness = fairness;
+        (plan.settings.fairness, plan.settings.max_ttl) = (fairness, lease);
         // a handshake takes several round trips
         plan.settings.timing.connect_timeout = ms(10_000);
         plan.faults.push(down(0));
         for it in &mut plan.operations {
-            (it.hold, it.finish) = (ms(500), Finish::Again);
+            (it.ttl, it.hold, it.finish) = (lease, ms(500), Finish::Again);
         }
         let (every, thinking) = (ms(50), ms(1));
         let distant = &mut plan.operations[0];
@@ -477,7 +477,7 @@ fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3]) {
 #[test]
 fn a_distant_waiter_keeps_its_place() {
     for round_trips in [[1_200; 3], [1, 2_000, 900]] {
-        check_distant_waiter(Fairness::QUEUE, round_trips);
+        check_distant_waiter(Fairness::QUEUE, round_trips, ms(10_000));
     }
 }
 
@@ -486,7 +486,7 @@ fn a_distant_waiter_keeps_its_place() {
 #[test]
 fn a_waiter_whose_token_is_too_low_gets_a_place() {
     for far in [1_500, 2_000] {
-        check_distant_waiter(Fairness::QUEUE, [1, 1, far]);
+        check_distant_waiter(Fairness::QUEUE, [1, 1, far], ms(10_000));
     }
 }
 
@@ -494,6 +494,12 @@ fn a_waiter_whose_token_is_too_low_gets_a_place() {
 #[test]
 fn the_token_of_a_distant_waiter_passes_the_counter_of_its_far_node() {
     for far in [900, 1_200] {
-        check_distant_waiter(Fairness::Off, [1, far, 1]);
+        check_distant_waiter(Fairness::Off, [1, far, 1], ms(10_000));
     }
+}
+
+/// A round may take half of the lease. After a token that was too low, the rest of that time is less than a round trip.
+#[test]
+fn a_distant_waiter_has_time_for_a_higher_token_with_a_short_lease() {
+    check_distant_waiter(Fairness::QUEUE, [1, 1, 800], ms(3_000));
 }
