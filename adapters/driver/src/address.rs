@@ -70,11 +70,15 @@ pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Connects to the address of a node that answers first. The caller sets the time limit. `tls_advice` tells the user what to do
 /// if the port has no TLS.
+#[cfg_attr(
+    not(feature = "tls-no-provider"),
+    expect(unused_variables, reason = "only TLS needs the advice")
+)]
 pub(crate) async fn connect(
     runtime: &Arc<dyn Runtime>,
     lookups: &Lookups,
     address: &Address,
-    #[cfg_attr(not(feature = "tls-no-provider"), expect(unused_variables))] tls_advice: &str,
+    tls_advice: &str,
     on_step: OnStep<'_>,
 ) -> io::Result<(Box<dyn Stream>, Rotation)> {
     const TOO_LONG: &str = "it took too long to connect";
