@@ -9,7 +9,7 @@
 //! breaks the order. In a cluster, each hash slot has that many counters, and `claim.lua` removes the old ones.
 //!
 //! If nodes refuse a token, the client proposes another one:
-//! * If another token was higher, it proposes a time a little ahead. So a distant client is not outbid again and again. The distance
+//! * If another token was higher, it proposes a time in the near future. So a distant client is not outbid again and again. The distance
 //!   to the servers' time is the *lead* of the token.
 //! * If a token from the clock or counter of one node is too high for the others, it ignores the value of that node.
 //! * If several nodes have such counters, and no quorum is left without them, the clocks were probably set back. Then the other

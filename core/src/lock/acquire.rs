@@ -753,7 +753,11 @@ impl Acquisition {
             && !round.needs_higher_token()
             && adoption.is_some_and(|it| it.has_no_chance(cx, self.history(), &round));
         self.release_round(cx, &round, is_adopted_by_other);
-        let wait = self.request.wait;
+        if let Some(places) = self.places.as_mut().filter(|_| round.ends <= cx.now) {
+            // the waiter may be too far away to win any round, so it must not hold up the others for longer
+            places.forget_lateness();
+        }
+        let (wait, lacks_quorum) = (self.request.wait, cx.lacks_quorum(&self.request.keys));
         // The rivals may have given up already, because they have seen a key on the node that breaks the tie. If this try failed
         // too, no client would get the lock.
         let must_go_on =
@@ -773,9 +777,10 @@ impl Acquisition {
                 };
             }
         }
-        // A very slow node is still stalled when its refusal arrives, so the retry may ask no node. Then the round after the pause
-        // counts as the retry, and keeps the lead of the token.
-        if !round.asked.is_empty() {
+        // A very slow node is still stalled when its refusal arrives, so the retry may find no quorum. Then the round after the
+        // pause counts as the retry, and keeps the lead of the token. That does not hold after a longer outage.
+        let is_recent = cx.now < round.split.first_started + cx.config.timing.round_timeout;
+        if !(lacks_quorum && round.asked.is_empty() && is_recent) {
             history.immediate_retries = 0;
         }
         history.counters.on_pause();

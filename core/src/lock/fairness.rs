@@ -93,7 +93,7 @@ pub(crate) struct Places {
     pub(crate) queue: FairQueue,
     /// Nodes that may have a place for the waiter.
     pub(crate) nodes: NodeSet,
-    /// When the waiter should renew its places at the latest.
+    /// A renewal after this time is late. The places last longer.
     renewal_due: Instant,
     /// The longest time by which a renewal was late, because of slow rounds or stalled nodes.
     lateness: Duration,
@@ -119,6 +119,11 @@ impl Places {
         self.lateness = self.lateness.max(late);
         self.renewal_due = now + self.queue.place_ttl / 2;
         self.nodes = self.nodes.union(nodes);
+    }
+
+    /// The next place lasts only for `place_ttl`.
+    pub(crate) const fn forget_lateness(&mut self) {
+        (self.renewal_due, self.lateness) = (Instant::NEVER, Duration::ZERO);
     }
 
     /// The place to ask for. It also lasts if the next renewal is as late as an earlier one.

@@ -33,7 +33,7 @@ pub(crate) struct History {
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
     /// How many rounds in a row have followed a lost one at once, mostly because the token was too low. A pause resets it, unless
-    /// the round before the pause could ask no node.
+    /// it only waits a short time for a quorum.
     pub(super) immediate_retries: u32,
     /// Nodes that have shown since the last pause that they are alive. A split vote may wait for them even if they are
     /// stragglers. Normally only a grant shows that. In an adoption, or after a round has kept its grants, any answer except an
@@ -128,12 +128,14 @@ impl History {
             return Duration::ZERO;
         }
         // use at most half of the lead that nodes accept, because their clocks differ
-        let mut most = Duration::from_micros(longest_lead(cx.config.max_ttl) / 2);
-        if self.immediate_retries == 1 {
+        let accepted = Duration::from_micros(longest_lead(cx.config.max_ttl) / 2);
+        let most = match self.immediate_retries {
             // a long lead costs other locks a second round, and one slow round may only mean that this client was busy
-            most = most.min(SLOW_NODE);
-        }
-        cx.now.duration_since(split.first_started).min(most)
+            1 => SLOW_NODE,
+            _ => cx.config.timing.round_timeout,
+        };
+        let took = cx.now.duration_since(split.first_started);
+        took.min(most).min(accepted)
     }
 
     /// Whether the nodes have refused the last token only because our own `ZADD` had set the counter to it. That happens if a

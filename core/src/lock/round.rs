@@ -58,7 +58,7 @@ pub(crate) struct Round {
 /// What a round knows about the other clients that compete for the lock; see [`split_vote`](super::split_vote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SplitVote {
-    /// When the first round since the last pause began. Immediate retries, and rounds that keep their grants, inherit this time.
+    /// When the first round of this series began. Immediate retries, and rounds that keep their grants, inherit this time.
     pub(crate) first_started: Instant,
     /// The number of rounds that have kept their grants.
     pub(crate) times_kept: u32,

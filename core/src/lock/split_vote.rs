@@ -58,7 +58,7 @@ impl SplitVote {
         left + now.duration_since(self.first_started) + SAME_TIME >= lease
     }
 
-    /// Whether this round has met a rival, and the first round since the last pause began at least `SAME_TIME` ago. Clients near
+    /// Whether this round has met a rival, and the first round of its series began at least `SAME_TIME` ago. Clients near
     /// the nodes settle a split vote sooner.
     fn lasts_long(&self, now: Instant) -> bool {
         !self.rival_nodes.is_empty() && self.first_started + SAME_TIME <= now

@@ -1,6 +1,6 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
-use quorlock_core::commands::{ClockSample, Operation, ServerInfo};
+use quorlock_core::commands::{ClockSample, NodeState, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::{
     AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, NodeId, Owner,
@@ -10,7 +10,7 @@ use quorlock_core::{
 use crate::support::told::{asks_by, free};
 use crate::support::{
     CLIENT_ID, Command, Said, TTL, World, acquired, at, both, clock, config, encoded, failed,
-    failure, held, node, nodes, up,
+    failure, held, node, nodes, run_to, up,
 };
 
 const EPOCH: u64 = 1_700_000_000_000_000;
@@ -174,6 +174,37 @@ fn a_slow_answer_does_not_push_the_next_token_far_ahead() {
         let second = world.command(Operation::Acquire).token.unwrap().get();
         assert_eq!(second - counter, (900 + lead_ms) * 1_000);
     }
+}
+
+/// Two rounds lose by their tokens. Then the node is stalled for a minute.
+#[test]
+fn an_outage_does_not_count_for_the_lead_of_a_token() {
+    let max_ttl = Ttl::from_millis(3_600_000);
+    let mut world = World::unconnected(&Config {
+        max_ttl,
+        ..fenced(1)
+    });
+    let facts = |world: &World| ServerInfo {
+        can_kill: true,
+        clock: Some(clock(world, 0)),
+        ..ServerInfo::default()
+    };
+    world.ready_with(0, facts(&world));
+    world.acquire(Wait::Forever);
+    let first = world.command(Operation::Acquire);
+    let counter = first.token.unwrap().get();
+    world.answer(0, &first, Said::TokenTooLow(counter));
+    let second = world.command(Operation::Acquire);
+    world
+        .set
+        .handle_node(world.now, node(0), NodeState::Stalled);
+    world.answer(0, &second, Said::TokenTooLow(counter + 1));
+    run_to(&mut world, 60_000);
+    world.ready_with(0, facts(&world));
+    world.set.handle_timeout(world.now);
+    let mut commands = core::iter::from_fn(|| world.poll_command());
+    let third = commands.find_map(|it| it.token).unwrap().get();
+    assert_eq!(third - counter, 60_000_000);
 }
 
 #[test]

@@ -444,31 +444,41 @@ fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
     assert_eq!([1, 2, 3, 4, 5].map(grants), [3; 5]);
 }
 
-/// Three clients beside the nodes take turns for 40 s, and hold the lock for half a second each time. A fourth client wants it once,
-/// and has these round trips in ms. The first node is down. The near clients must get four fifths of the 80 possible grants, and
-/// the distant client must get its lock.
+/// Three clients beside the nodes take turns for 40 s, and hold the lock for half a second each time. So 80 grants are possible. A
+/// fourth client wants the lock once, and has these round trips in ms. The first node is down. Returns the number of grants, and
+/// whether the distant client has got the lock.
+fn with_distant_waiter(
+    seed: u64,
+    fairness: Fairness,
+    round_trips: [u64; 3],
+    lease: Duration,
+) -> (u64, bool) {
+    let near = [1; 3];
+    let mut plan = regions(seed, &[round_trips, near, near, near], ms(40_000));
+    (plan.settings.fairness, plan.settings.max_ttl) = (fairness, lease);
+    // a handshake takes several round trips
+    plan.settings.timing.connect_timeout = ms(10_000);
+    plan.faults.push(down(0));
+    for it in &mut plan.operations {
+        (it.ttl, it.hold, it.finish) = (lease, ms(500), Finish::Again);
+    }
+    let (every, thinking) = (ms(50), ms(1));
+    let distant = &mut plan.operations[0];
+    (distant.at, distant.finish) = (ms(1_000 + seed * 137), Finish::Release);
+    // only this client writes
+    distant.writes = Some(Writes { every, thinking });
+    let outcome = run(&plan);
+    assert_eq!(outcome.violation, None);
+    (outcome.tally.acquired, outcome.tally.writes > 0)
+}
+
+/// The distant client must get the lock, and the others must keep four fifths of their grants.
 fn check_distant_waiter(fairness: Fairness, round_trips: [u64; 3], lease: Duration) {
     for seed in 1..=4 {
-        let near = [1; 3];
-        let mut plan = regions(seed, &[round_trips, near, near, near], ms(40_000));
-        (plan.settings.fairness, plan.settings.max_ttl) = (fairness, lease);
-        // a handshake takes several round trips
-        plan.settings.timing.connect_timeout = ms(10_000);
-        plan.faults.push(down(0));
-        for it in &mut plan.operations {
-            (it.ttl, it.hold, it.finish) = (lease, ms(500), Finish::Again);
-        }
-        let (every, thinking) = (ms(50), ms(1));
-        let distant = &mut plan.operations[0];
-        (distant.at, distant.finish) = (ms(1_000 + seed * 137), Finish::Release);
-        // only this client writes
-        distant.writes = Some(Writes { every, thinking });
-        let outcome = run(&plan);
-        assert_eq!(outcome.violation, None);
-        let (grants, writes) = (outcome.tally.acquired, outcome.tally.writes);
+        let (grants, is_served) = with_distant_waiter(seed, fairness, round_trips, lease);
         assert!(
-            grants >= 64 && writes > 0,
-            "seed {seed}: {grants} grants, {writes} writes"
+            grants >= 64 && is_served,
+            "seed {seed}: {grants} grants, {is_served}"
         );
     }
 }
@@ -502,4 +512,11 @@ fn the_token_of_a_distant_waiter_passes_the_counter_of_its_far_node() {
 #[test]
 fn a_distant_waiter_has_time_for_a_higher_token_with_a_short_lease() {
     check_distant_waiter(Fairness::QUEUE, [1, 1, 800], ms(3_000));
+}
+
+/// A round may take half of the lease, and that is less than a round trip. Longer places would only hold up the others.
+#[test]
+fn a_waiter_that_can_never_win_gets_no_longer_places() {
+    let (grants, is_served) = with_distant_waiter(1, Fairness::QUEUE, [1_600; 3], ms(3_000));
+    assert!(grants >= 40 && !is_served, "{grants} grants");
 }
