@@ -36,7 +36,7 @@ impl DecodeLimits {
     /// element that it has received, and a [`Frame`](crate::Frame) needs 16.
     ///
     /// For `MONITOR`, raise `line`: it sends each command as one line, with up to four bytes for each byte of the command.
-    /// Also raise it if keys or other names may be that long: some errors repeat them, such as `NOGROUP`.
+    /// Also raise it if keys or other names may have over 64 KiB: some errors repeat them, such as `NOGROUP`.
     pub const DEFAULT: Self = Self {
         depth: 128,
         elements: 1 << 26,

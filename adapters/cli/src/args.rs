@@ -238,7 +238,7 @@ fn stray(word: &[u8]) -> Option<&'static str> {
     };
     let mut after_schemes = SCHEMES.iter().flat_map(|scheme| word.split(scheme).skip(1));
     let is_node = is_url_form && word.parse::<NodeUrl>().is_ok();
-    // the `:` before the password is missing, or the scheme is unknown
+    // the `:` before the password is missing, or a password follows an unknown scheme
     let has_login = has("@") && (SCHEMES.iter().any(|it| word.starts_with(it)) || has("://:"));
     if is_node || has_login || after_schemes.any(has_password) {
         return Some(STRAY_URL);
