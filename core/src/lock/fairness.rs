@@ -113,11 +113,16 @@ impl Places {
         }
     }
 
+    /// The longest pause after which the waiter renews its places.
+    pub(crate) fn longest_pause(&self) -> Duration {
+        self.queue.place_ttl / 2
+    }
+
     /// Notes that the waiter asks these nodes for a place. A renewal counts as late by at most `limit`.
     pub(crate) fn note_asked(&mut self, now: Instant, nodes: NodeSet, limit: Duration) {
         let late = now.duration_since(self.renewal_due).min(limit);
         self.lateness = self.lateness.max(late);
-        self.renewal_due = now + self.queue.place_ttl / 2;
+        self.renewal_due = now + self.longest_pause();
         self.nodes = self.nodes.union(nodes);
     }
 

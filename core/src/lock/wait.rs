@@ -119,7 +119,7 @@ impl Acquisition {
         }
         // a waiter renews its places in the queues by asking again
         match self.places.filter(|it| it.queue.waiter.is_some()) {
-            Some(places) => pause.min(cx.random.jitter(places.queue.place_ttl / 2)),
+            Some(places) => pause.min(cx.random.jitter(places.longest_pause())),
             None => pause,
         }
     }
