@@ -757,7 +757,12 @@ impl Acquisition {
             // the waiter may be too far away to win any round, so it must not hold up the others for longer
             places.forget_lateness();
         }
-        let (wait, lacks_quorum) = (self.request.wait, cx.lacks_quorum(&self.request.keys));
+        // A very slow node is still stalled when its refusal arrives, so a retry may find no quorum. Then the round after the
+        // pause counts as the retry, and keeps the lead of the token. That does not hold after a longer outage.
+        let postpones_retry = round.asked.is_empty()
+            && cx.now < round.split.first_started + cx.config.timing.round_timeout
+            && cx.lacks_quorum(&self.request.keys);
+        let wait = self.request.wait;
         // The rivals may have given up already, because they have seen a key on the node that breaks the tie. If this try failed
         // too, no client would get the lock.
         let must_go_on =
@@ -777,10 +782,7 @@ impl Acquisition {
                 };
             }
         }
-        // A very slow node is still stalled when its refusal arrives, so the retry may find no quorum. Then the round after the
-        // pause counts as the retry, and keeps the lead of the token. That does not hold after a longer outage.
-        let is_recent = cx.now < round.split.first_started + cx.config.timing.round_timeout;
-        if !(lacks_quorum && round.asked.is_empty() && is_recent) {
+        if !postpones_retry {
             history.immediate_retries = 0;
         }
         history.counters.on_pause();
