@@ -535,15 +535,9 @@ impl SentinelListener {
         if let Some(credentials) = &self.sentinels.credentials {
             sentinel = sentinel.with_credentials(credentials.clone());
         }
-        let (mut stream, rotation) = match connect(
-            &self.runtime,
-            &self.lookups,
-            &self.address,
-            CHANGE_URL,
-            &|_| (),
-        )
-        .await
-        {
+        let (runtime, lookups) = (&self.runtime, &self.lookups);
+        let connecting = connect(runtime, lookups, &self.address, CHANGE_URL, &|_| ());
+        let (mut stream, rotation) = match connecting.await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return Err(self.explain(&sentinel, error));
             }

@@ -16,8 +16,8 @@ use quorlock_driver::{
 use crate::callers::CallerQueue;
 use crate::request::{acquire_in_time, closed};
 
-/// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s, or longer if its nodes were slow. With a shorter
-/// time, all waiters would have to ask more often.
+/// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s, or longer if its
+/// nodes were slow. With a shorter time, all waiters would have to ask more often.
 const ORDER: Fairness = Fairness::Queue {
     place_ttl: Duration::from_secs(3),
 };
