@@ -383,6 +383,7 @@ fn a_password_in_the_wrong_place_is_not_shown() {
         ("run -n --node URL :s3cret@host key true", "once for each"),
         ("status --node URL URL,URL", "once for each"),
         ("status --node URL redis://u:a/s3cret@h:x", "once for each"),
+        ("status --node URL a=redis://u:a/s3cret@h", "once for each"),
         ("status --node URL redis://a/s3cret@h", "once for each"),
         ("status --node URL tls://:s3cret@h", "once for each"),
         ("status --node URL /run/socket?pass=s3cret", "once for each"),
