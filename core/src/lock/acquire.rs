@@ -211,6 +211,8 @@ impl Acquisition {
         match self.state {
             State::Acquiring(round) if is_past_deadline => self.fail_at_deadline(cx, round),
             State::Acquiring(mut round) if round.ends <= cx.now => {
+                let attempt = self.attempt;
+                self.history_mut().late_answers.on_timeout(attempt, &round);
                 round.expire();
                 self.lose_round(cx, round)
             }
@@ -509,6 +511,32 @@ impl Acquisition {
         Some(places.next())
     }
 
+    /// Notes whether a node has answered this attempt in time. That may move a [slow waiter](super::slow_waiter) in the fair queues.
+    fn note_answer_time(&mut self, cx: &mut Context, node: NodeId, attempt: u32) {
+        let is_timely =
+            attempt == self.attempt && self.latest_round().is_some_and(|it| cx.now < it.ends);
+        let rank = self.waiter_id().map(WaiterId::rank);
+        let late_answers = &mut self.history_mut().late_answers;
+        let new_rank = if is_timely {
+            late_answers.on_timely_answer(node)
+        } else {
+            late_answers.on_late_answer(cx, node, attempt, rank)
+        };
+        if let Some(rank) = new_rank {
+            self.queue_again(cx, rank);
+        }
+    }
+
+    /// Gives up the places in the fair queues. The next round asks for places with this rank.
+    fn queue_again(&mut self, cx: &mut Context, rank: u64) {
+        if let Some(places) = &mut self.places {
+            cx.give_up_places(&self.request.keys, places);
+            // The client may have to repeat that release. With a new name, a repeat can't remove the new places.
+            places.queue.waiter = Some(WaiterId::new(rank, cx.new_owner()));
+            places.nodes = NodeSet::EMPTY;
+        }
+    }
+
     fn on_vote(
         &mut self,
         cx: &mut Context,
@@ -527,6 +555,11 @@ impl Acquisition {
             }
             if is_grant || answer.is_ok() && (has_kept || self.request.adopts.is_some()) {
                 history.known_alive.insert(node);
+            }
+            if answer.is_ok() {
+                self.note_answer_time(cx, node, command.attempt);
+            } else {
+                history.late_answers.on_error(command.attempt);
             }
         }
         match self.state {

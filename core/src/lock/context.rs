@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use super::backlog::{Backlog, Renewals};
 use super::contention::MAX_RIVALS;
+use super::fairness::Places;
 use super::next_owner::HandoverResult;
 use super::release::PendingRelease;
 use super::round::{AcquireWindow, Round};
@@ -289,6 +290,14 @@ impl Context {
         self.last_release = Some(id);
         self.send_release(id);
         self.settle_release(id);
+    }
+
+    /// Takes a waiter out of the fair queues of the connected nodes.
+    pub(crate) fn give_up_places(&mut self, keys: &Keys, places: &Places) {
+        let release = PendingRelease::of_waiter(keys, places, self.nodes.connected, self.now);
+        if let Some(release) = release {
+            self.start_release(release);
+        }
     }
 
     /// Whether the last release is for these keys, and no node has answered `Released` yet.

@@ -8,6 +8,7 @@ use super::context::Context;
 use super::counters::Counters;
 use super::deleted_key::FormerHolder;
 use super::round::{Round, SplitVote};
+use super::slow_waiter::LateAnswers;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
@@ -32,6 +33,7 @@ pub(crate) struct History {
     /// Protects the holder before this lock, if its key was deleted by hand.
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
+    pub(super) late_answers: LateAnswers,
     /// How many rounds in a row have followed a lost one at once, mostly because the token was too low. A pause resets it, unless
     /// it only waits a short time for a quorum.
     pub(super) immediate_retries: u32,
@@ -51,6 +53,7 @@ impl History {
         unreplicated: Refusals::NONE,
         former_holder: FormerHolder::NONE,
         counters: Counters::new(None),
+        late_answers: LateAnswers::NONE,
         immediate_retries: 0,
         known_alive: NodeSet::EMPTY,
     };

@@ -869,13 +869,10 @@ impl Lease {
         self.is_held = false;
         cx.renewals.waiting.forget(self.id.index());
         // our place in a fair queue may outlast the key, and would then keep other waiters away
-        if let Some(mut places) = self.upkeep.places
-            && let Some(release) =
-                PendingRelease::of_waiter(&self.keys, &places, cx.nodes.connected, cx.now)
-        {
-            places.nodes = places.nodes.difference(release.targets);
+        if let Some(mut places) = self.upkeep.places {
+            cx.give_up_places(&self.keys, &places);
+            places.nodes = places.nodes.difference(cx.nodes.connected);
             self.upkeep.places = Some(places);
-            cx.start_release(release);
         }
         cx.emit(Event::Lost(LeaseLost {
             lock: LockId(self.id),

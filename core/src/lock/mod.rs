@@ -21,5 +21,6 @@ pub(crate) mod lease;
 mod next_owner;
 pub(crate) mod release;
 pub(crate) mod round;
+mod slow_waiter;
 mod split_vote;
 mod wait;

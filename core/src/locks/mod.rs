@@ -697,11 +697,8 @@ impl Locks {
         // Stop if the lock has ended. The backlogs know locks only by their indices, and another lock may have this index by now.
         let keys = lock.keys()?;
         let queue = lock.queue;
-        if let Some(places) = lock.places()
-            && let Some(release) =
-                PendingRelease::of_waiter(keys, places, self.cx.nodes.connected, self.cx.now)
-        {
-            self.cx.start_release(release);
+        if let Some(places) = lock.places() {
+            self.cx.give_up_places(keys, places);
         }
         if keys.are_several() {
             self.latches.pass(&mut self.table, &mut self.cx, id);

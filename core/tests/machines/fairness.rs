@@ -280,6 +280,72 @@ fn places_are_renewed_under_the_same_turn() {
     }
 }
 
+/// Lets time pass until the waiter asks again. Returns that command, and the waiters that have left the queues before it.
+fn next_round(world: &mut World) -> (Command, Vec<WaiterId>) {
+    let mut gone = Vec::new();
+    for _ in 0..20 {
+        while let Some(command) = world.poll_command() {
+            if command.operation() == Operation::Acquire {
+                return (command, gone);
+            }
+            gone.extend(command.queue.unwrap().waiter);
+            world.answer_all(&command, &Said::Missing);
+        }
+        world.now = world.set.poll_timeout().unwrap();
+        world.set.handle_timeout(world.now);
+    }
+    panic!("the waiter does not ask again");
+}
+
+/// Lets the round of `command` time out. Then the nodes give this answer.
+fn answer_late(world: &mut World, command: &Command, answer: &Said) {
+    world.now += millis(TTL / 2);
+    world.set.handle_timeout(world.now);
+    world.answer_all(command, answer);
+}
+
+#[test]
+fn a_slow_waiter_moves_back_until_it_gets_an_answer_in_time() {
+    let (mut world, _, name) = waiting(3);
+    for _ in 0..2 {
+        let (round, gone) = next_round(&mut world);
+        assert_eq!((turn(&round), gone), (name, vec![]));
+        answer_late(&mut world, &round, &held(LEFT));
+    }
+    let rank = SERVER_US + (world.now + millis(16 * TTL / 2)).as_nanos() / 1_000;
+    let (behind, gone) = next_round(&mut world);
+    assert_eq!(gone, [name]);
+    assert_eq!(turn(&behind).text()[..16], rank.to_string().into_bytes());
+    assert_eq!(behind.queue.unwrap().place_ttl, millis(PLACE));
+    world.answer_all(&behind, &held(LEFT));
+    let (round, gone) = next_round(&mut world);
+    assert_eq!(gone, [turn(&behind)]);
+    assert_eq!(turn(&round).text()[..16], name.text()[..16]);
+    assert_ne!(turn(&round), name, "a repeated release would remove it");
+}
+
+#[test]
+fn a_waiter_keeps_its_rank_over_frozen_nodes_and_broken_connections() {
+    let (mut world, _, name) = waiting(3);
+    for _ in 0..3 {
+        // two rounds time out during one freeze
+        let (first, _) = next_round(&mut world);
+        let (second, _) = next_round(&mut world);
+        world.now += millis(TTL / 2);
+        world.set.handle_timeout(world.now);
+        world.answer_all(&first, &held(LEFT));
+        world.answer_all(&second, &held(LEFT));
+        let (broken, _) = next_round(&mut world);
+        answer_late(&mut world, &broken, &Said::ConnectionLost);
+        let (timely, _) = next_round(&mut world);
+        world.answer_all(&timely, &held(LEFT));
+        assert_eq!(
+            [first, second, broken, timely].each_ref().map(turn),
+            [name; 4]
+        );
+    }
+}
+
 /// The waiter gets no messages, and its pauses are longer than a place lasts.
 #[test]
 fn a_waiter_without_messages_renews_its_places() {

@@ -514,9 +514,20 @@ fn a_distant_waiter_has_time_for_a_higher_token_with_a_short_lease() {
     check_distant_waiter(Fairness::QUEUE, [1, 1, 800], ms(3_000));
 }
 
-/// A round may take half of the lease, and that is less than a round trip. Longer places would only hold up the others.
+/// A round may take half of the lease, and that is less than a round trip.
 #[test]
-fn a_waiter_that_can_never_win_gets_no_longer_places() {
-    let (grants, is_served) = with_distant_waiter(1, Fairness::QUEUE, [1_600; 3], ms(3_000));
-    assert!(grants >= 40 && !is_served, "{grants} grants");
+fn a_waiter_that_can_never_win_lets_the_others_go_first() {
+    for (round_trips, lease) in [
+        ([1_600; 3], 3_000),
+        ([1, 1, 1_600], 3_000),
+        ([600; 3], 1_000),
+        ([1, 600, 1], 1_000),
+        ([2_000; 3], 1_000),
+    ] {
+        let (grants, is_served) = with_distant_waiter(1, Fairness::QUEUE, round_trips, ms(lease));
+        assert!(
+            grants >= 60 && !is_served,
+            "{round_trips:?}: {grants} grants"
+        );
+    }
 }
