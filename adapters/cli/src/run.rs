@@ -5,8 +5,10 @@ use core::future::{pending, poll_fn};
 use core::pin::pin;
 use core::time::Duration;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -116,6 +118,9 @@ fn start(
             "lock {key}: remove white space around the name and invisible characters in it, or other hosts may lock another key"
         )));
     }
+    if let (Some(_), Some(program)) = (&args.ticket, args.command.first()) {
+        check_program(program)?;
+    }
     let locked = match args.permits {
         Some(permits) => Keys::new(permit_keys(keys.first(), permits)).map_err(Failed::usage)?,
         None => keys.clone(),
@@ -130,6 +135,25 @@ fn start(
         None => NodeGroup::of_keys(&args.nodes, &locked)?,
     };
     block_on(session(args, secrets, &keys, groups, signals, report))
+}
+
+/// Fails if the program is missing or not executable. The adoption would use up the ticket, and no other worker could do the work.
+/// Other locks need no such check, and their former holder may still install the program.
+fn check_program(program: &OsStr) -> Result<(), Failed> {
+    // other errors mean that there is no `PATH`, and then the system has a default
+    if which::which(program) != Err(which::Error::CannotFindBinaryPath) {
+        return Ok(());
+    }
+    let kind = if program.as_bytes().contains(&b'/') && Path::new(program).exists() {
+        ErrorKind::PermissionDenied
+    } else {
+        ErrorKind::NotFound
+    };
+    let error = format!(
+        "{} is missing or not executable, so the ticket was not used. After --ticket, give CMD without KEY",
+        program.display()
+    );
+    Err(Failed::new(Exit::of_exec_error(&kind.into()), error))
 }
 
 async fn session(

@@ -250,6 +250,16 @@ fn a_ticket_is_taken_up_once() {
         let arguments = ["--ticket", ticket, "sh", "-c", "echo $QUORLOCK_KEY"];
         outcome(run_on(&fleet.urls(), &arguments))
     };
+    // a worker without the program leaves the ticket to the others
+    for (program, status) in [
+        ("invoice 7", 127),
+        ("./missing.sh", 127),
+        ("/etc/passwd", 126),
+        ("/", 126),
+    ] {
+        let refused = outcome(run_on(&fleet.urls(), &["--ticket", &ticket, program]));
+        assert_eq!(refused.code(), status, "{}", refused.stderr);
+    }
     let ran = run(&ticket);
     assert_eq!(
         (ran.code(), &*ran.stdout),
@@ -264,6 +274,13 @@ fn a_ticket_is_taken_up_once() {
         "{}",
         again.stderr
     );
+    // the system finds a program without `PATH`, and takes an empty entry for the current directory
+    for path in [None, Some(""), Some("/missing:")] {
+        let mut command = run_on(&fleet.urls(), &["--ticket", &ticket, "sh"]);
+        command.current_dir("/bin").env_remove("PATH");
+        command.envs(path.map(|path| ("PATH", path)));
+        assert_eq!(outcome(command).code(), 75, "{path:?}");
+    }
     assert_eq!(run(&ticket[..40]).code(), 64);
     assert_empty(&fleet);
 }
