@@ -102,7 +102,11 @@ impl Acquisition {
                 .contains(node)
                 .then(|| self.why_silent(cx, node))
         };
-        cx.nodes.problem(node, cx.now).or_else(silence)
+        let is_slow = self.history().late_answers.slow_nodes.contains(node);
+        match cx.nodes.problem(node, cx.now).or_else(silence) {
+            Some(Problem::Silent) if is_slow => Some(Problem::TooSlow),
+            problem => problem,
+        }
     }
 
     /// Why a connected node has not answered. If it has lately had too few replicas, it probably waits for them again.

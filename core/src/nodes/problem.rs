@@ -83,6 +83,9 @@ pub enum Problem {
     },
     /// The node has named another primary of the cluster, but the client already has [`MAX_NODES`] nodes.
     TooManyPrimaries,
+    /// The node has not answered, and it has answered an earlier round of this request only after that had timed out. A round may
+    /// take half of the lease, and at most [`Timing::round_timeout`](crate::Timing).
+    TooSlow,
 }
 
 impl Problem {
@@ -127,7 +130,8 @@ impl Problem {
             | Self::Silent
             | Self::TokenTooHigh
             | Self::TokenTooLow
-            | Self::TooFewReplicas { .. } => false,
+            | Self::TooFewReplicas { .. }
+            | Self::TooSlow => false,
         }
     }
 
@@ -212,6 +216,7 @@ impl fmt::Display for Problem {
                 Ok(())
             }
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
+            Self::TooSlow => f.write_str("it answers too late: a lease must last more than twice as long as an answer takes"),
             Self::TokenTooHigh => {
                 f.write_str("its clock is far behind the clocks or the token counters of the other nodes: synchronise the clocks")
             }

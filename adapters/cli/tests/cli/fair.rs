@@ -1,11 +1,14 @@
 //! `--fair` serves waiters in the order in which they came.
 
+use core::time::Duration;
+
 use quorlock_resp::Value;
 use quorlock_tests::connection::Connection;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
-use super::support::{Marks, Running, assert_empty, run_on, wait_until};
+use super::support::{Marks, Running, assert_empty, outcome, run_on, wait_until};
 
 /// The size of a place in a queue.
 const PLACE: i64 = 78;
@@ -56,4 +59,37 @@ fn who_came_first_is_served_first() {
     let order = std::fs::read_to_string(marks.directory().join("order")).unwrap();
     assert_eq!(order, "1\n2\n3\n4\n");
     assert_empty(&fleet);
+}
+
+/// A round may take half of the lease. The distant waiter needs the far node, because the third one is down.
+#[test]
+fn a_waiter_that_is_too_far_away_lets_others_pass_and_says_why() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let near = fleet.urls();
+    fleet[2].kill();
+    let proxy = Proxy::start(fleet[1].address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(200)));
+    let mut far = near.clone();
+    far[1] = proxy.url();
+    let run = |urls, wait| run_on(urls, &["--fair", "--ttl=500ms", wait, "key", "true"]);
+    for server in &fleet[..2] {
+        Connection::to(server).call(&["SET", "key", "somebody"]);
+    }
+    let distant = Running::start(run(&far, "-w7"));
+    wait_until("its place", || (queued(&fleet[1]) == 1).then_some(()));
+    for server in &fleet[..2] {
+        Connection::to(server).call(&["DEL", "key"]);
+    }
+    for _ in 0..5 {
+        let other = outcome(run(&near, "-w4"));
+        assert_eq!(other.code(), 0, "{}", other.stderr);
+    }
+    let distant = distant.finish();
+    assert_eq!(distant.code(), 69, "{}", distant.stderr);
+    assert!(
+        distant.stderr.contains("it answers too late"),
+        "{}",
+        distant.stderr
+    );
 }
