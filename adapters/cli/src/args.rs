@@ -98,13 +98,13 @@ impl Cli {
                 return Err(refusal(error));
             }
             let read = Self::from_arg_matches_mut(&mut matches)?;
-            read.normalize().map_err(refusal)
+            read.normalize(&line).map_err(refusal)
         });
         read.map_err(|error| error.format(&mut command))
     }
 
     /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
-    fn normalize(mut self) -> Result<Self, &'static str> {
+    fn normalize(mut self, line: &[OsString]) -> Result<Self, &'static str> {
         let (nodes, error) = match &self.command {
             Action::Arm(arm) => (&arm.nodes, None),
             Action::List(list) => (&list.ask.nodes, stray(list.pattern.as_bytes())),
@@ -124,6 +124,13 @@ impl Cli {
                 return Err(
                     "--key and --ticket replace KEY: write all options first, and then CMD",
                 );
+            }
+            // If `$KEY` is empty, `run $KEY -- sudo CMD` must not lock `sudo`. Only a key that looks like an option may follow `--`.
+            let after_dashes = line.iter().skip_while(|word| *word != "--").skip(1);
+            if after_dashes.count() > run.command.len()
+                && run.key.as_ref().is_some_and(|key| !key.starts_with(b"-"))
+            {
+                return Err("KEY is missing before `--`: quorlock run KEY -- CMD [ARGUMENT]..");
             }
             if let Some(ticket) = &run.ticket {
                 run.key = Some(ticket.key().clone());
@@ -631,6 +638,8 @@ pub(crate) struct RunArgs {
     pub(crate) ticket: Option<Ticket>,
 
     /// The name of the lock.
+    ///
+    /// If you write `--`, KEY comes before it. Only a KEY that begins with `-` comes after it.
     #[arg(value_parser = key(), required_unless_present_any = ["keys", "ticket"])]
     pub(crate) key: Option<Bytes>,
 

@@ -209,6 +209,32 @@ fn short_options_after_the_key_work_as_before_it() {
     }
 }
 
+/// If `$KEY` is empty, `run $KEY -- env CMD` would run CMD under the lock `env`.
+#[test]
+fn a_word_of_cmd_does_not_replace_a_missing_key() {
+    let _turn = turn::take();
+    for words in [
+        &["--", "env", "echo"][..],
+        &["--", "env", "echo", "--", "a"],
+        &["--", "echo"],
+    ] {
+        refuses(
+            &[],
+            &[&["--embedded=1"], words].concat(),
+            64,
+            &["KEY is missing"],
+        );
+    }
+    for words in [
+        &["--", "-key", "echo", "--"][..],
+        &["key", "echo", "--"],
+        &["--key=a", "--", "echo", "--"],
+    ] {
+        let ran = outcome(run_on(&[], &[&["--embedded=1"], words].concat()));
+        assert_eq!((ran.code(), &*ran.stdout), (0, "--\n"), "{}", ran.stderr);
+    }
+}
+
 #[test]
 fn nodes_that_can_not_be() {
     let _turn = turn::take();
