@@ -180,6 +180,13 @@ impl fmt::Display for ServerError {
         let hint = match self.code() {
             "MOVED" => " (the node belongs to a Redis Cluster: give the client the cluster)",
             "NOAUTH" => " (give the client a password)",
+            // servers do not say which key they mean
+            "NOPERM"
+                if self.message.contains("one of the keys")
+                    || self.message.contains("access a key") =>
+            {
+                " (allow the keys quorlock:*, and all keys that begin with the name of the lock)"
+            }
             "TRYAGAIN" if self.message.contains("rehashing") => {
                 " (the key's hash slot is moving to another node)"
             }

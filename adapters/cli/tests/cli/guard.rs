@@ -154,3 +154,25 @@ fn a_user_who_may_not_end_connections_is_told_so() {
         assert_eq!(said, usize::from(told), "{}", outcome.stderr);
     }
 }
+
+/// The server does not name the key in its error.
+#[test]
+fn a_user_without_permission_for_the_armed_key_is_told_what_to_allow() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "resetkeys", "~key*"]);
+    let arguments = [
+        "--restart-check=strict",
+        "--fencing=off",
+        "--wait=forever",
+        "key",
+        "true",
+    ];
+    let ran = outcome(run_on(&fleet.urls(), &arguments));
+    assert_eq!(ran.code(), 69, "{}", ran.stderr);
+    assert!(
+        ran.stderr.contains("allow the keys quorlock:*"),
+        "{}",
+        ran.stderr
+    );
+}
