@@ -546,6 +546,12 @@ impl Acquisition {
     ) -> Next {
         let has_kept = matches!(&self.state, State::Acquiring(round) if round.split.times_kept > 0);
         let is_current = self.attempt == command.attempt;
+        if let Ok(AcquireReply::TooFewReplicas { got, wanted }) = answer {
+            // a late answer counts too, because the node may wait for its replicas for longer than any round
+            let problem = too_few_replicas(cx, got, wanted);
+            let when = self.now_and_round(cx);
+            self.history_mut().unreplicated.note(node, when, problem);
+        }
         if let Some(history) = &mut self.history {
             let is_grant = answer == Ok(AcquireReply::Granted);
             if is_grant {
@@ -636,8 +642,7 @@ impl Acquisition {
             }
             // the node has the key, and gets a release at the end of the round or the lease
             Ok(AcquireReply::TooFewReplicas { got, wanted }) => {
-                let fsync = cx.config.replication.is_some_and(|it| it.fsync);
-                (Vote::Failed, Problem::TooFewReplicas { fsync, got, wanted })
+                (Vote::Failed, too_few_replicas(cx, got, wanted))
             }
             Err(CommandError::ConnectionLost) => return Vote::Failed,
             Err(CommandError::NotSent(problem)) => (Vote::FailedWithoutKey, problem),
@@ -647,13 +652,14 @@ impl Acquisition {
             }
             Err(CommandError::Refused(error)) => (Vote::Failed, Problem::Server(error)),
         };
-        let when = (cx.now, self.latest_round().map_or(0, |it| it.number()));
-        let history = self.history_mut();
-        if let Problem::TooFewReplicas { .. } = problem {
-            history.unreplicated.note(node, when, problem.clone());
-        }
-        history.refusals.note(node, when, problem);
+        let when = self.now_and_round(cx);
+        self.history_mut().refusals.note(node, when, problem);
         vote
+    }
+
+    /// The time, and the number of the latest round.
+    fn now_and_round(&mut self, cx: &Context) -> (Instant, u64) {
+        (cx.now, self.latest_round().map_or(0, |it| it.number()))
     }
 
     /// Notes that another owner has the key on this node, and that this much of its lease is `left`.
@@ -1019,6 +1025,11 @@ impl Acquisition {
             cx.asked_after_connect_at = cx.now;
         }
     }
+}
+
+fn too_few_replicas(cx: &Context, got: u32, wanted: u32) -> Problem {
+    let fsync = cx.config.replication.is_some_and(|it| it.fsync);
+    Problem::TooFewReplicas { fsync, got, wanted }
 }
 
 /// Whether a node has granted the lock, but has gone into quarantine since. The key of another owner may have expired early there.

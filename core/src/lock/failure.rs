@@ -95,26 +95,19 @@ impl Acquisition {
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_since(round)) {
             return Some(refusal.problem.clone());
         }
-        // a node that has no problem and was not asked has nothing to report
-        let silence = || {
-            round
-                .asked
-                .contains(node)
-                .then(|| self.why_silent(cx, node))
-        };
         let is_slow = self.history().late_answers.slow_nodes.contains(node);
-        match cx.nodes.problem(node, cx.now).or_else(silence) {
-            Some(Problem::Silent) if is_slow => Some(Problem::TooSlow),
-            problem => problem,
-        }
-    }
-
-    /// Why a connected node has not answered. If it has lately had too few replicas, it probably waits for them again.
-    fn why_silent(&self, cx: &Context, node: NodeId) -> Problem {
+        let silence = match cx.nodes.problem(node, cx.now) {
+            // a node that has no problem and was not asked has nothing to report
+            None if !round.asked.contains(node) => return None,
+            None | Some(Problem::Silent) if is_slow => Problem::TooSlow,
+            None => Problem::Silent,
+            problem => return problem,
+        };
+        // if the node has lately had too few replicas, it probably waits for them again
         let wait = cx.config.replication.map(|it| it.timeout);
         let last = self.history().unreplicated.of(node);
         let recent = last.filter(|it| cx.now < it.at + REPLICA_OUTAGE + wait.unwrap_or_default());
-        recent.map_or(Problem::Silent, |it| it.problem.clone())
+        Some(recent.map_or(silence, |it| it.problem.clone()))
     }
 
     /// The nodes that have not granted the lock in a round, with their reasons.

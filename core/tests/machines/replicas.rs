@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorlock_core::{
     AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, Ttl, Wait,
-    commands::Operation,
+    commands::{NodeState, Operation},
     event::{AcquireFailed, AcquireFailure, Verdict, Warning},
     server::script,
 };
@@ -638,6 +638,32 @@ fn missing_replicas_are_not_reported_as_another_holder() {
         assert_eq!(
             matches!(failed.problems[..], [(_, Problem::TooFewReplicas { .. })]),
             is_unreachable
+        );
+    }
+}
+
+/// The node waits for its missing replica for longer than a round may take.
+#[test]
+fn missing_replicas_are_reported_even_if_each_answer_is_late() {
+    for is_stalled in [false, true] {
+        let mut world = World::new(1);
+        world.acquire(Wait::Until(at(TTL)));
+        let first = world.command(Operation::Acquire);
+        world.run_to(TTL / 2);
+        world.command(Operation::Release);
+        world.run_to(TTL);
+        world.command(Operation::Acquire);
+        world.answer(0, &first, Said::TooFewReplicas { got: 0, wanted: 1 });
+        if is_stalled {
+            world
+                .set
+                .handle_node(world.now, node(0), NodeState::Stalled);
+        }
+        world.set.handle_timeout(at(TTL));
+        let problems = failure(world.event()).problems;
+        assert!(
+            matches!(problems[..], [(_, Problem::TooFewReplicas { .. })]),
+            "{problems:?}"
         );
     }
 }
