@@ -137,12 +137,15 @@ impl Observer {
         })
     }
 
-    /// Waits until the client knows the state of each node, but at most for `limit`.
+    /// Waits until the client knows the state of each node, and has dropped the seeds without slots. Waits at most for `limit`.
     pub(crate) async fn wait_for_nodes(&self, limit: Duration) {
         let (client, mut watch) = (&self.client, self.client.watch_nodes());
         let all_known = async {
             while watch.changed().await.is_some() {
-                let is_known = |node: &NodeStatus| node.problem != Some(Problem::Connecting);
+                let is_known = |node: &NodeStatus| {
+                    node.problem != Some(Problem::Connecting)
+                        && (!client.is_cluster() || client.primaries().contains(&node.name))
+                };
                 // the slots come first, because they add nodes that are not connected yet
                 if client.knows_all_slots() && client.nodes().iter().all(is_known) {
                     return;
@@ -255,7 +258,8 @@ impl Observer {
         let ask = async |url: &NodeUrl| {
             let mut seed = self.open(url.clone()).await.ok()?;
             let is_down = is_cluster_down(&mut seed).await.ok()?;
-            is_down.then(|| url.name().to_owned())
+            // a node that has left its cluster is down too, but it has no map of slots to give
+            (is_down && !knows_no_slots(&mut seed).await).then(|| url.name().to_owned())
         };
         let answers = join_all(self.urls.iter().filter(is_other).map(ask)).await;
         answers.into_iter().flatten().collect()
@@ -366,6 +370,13 @@ pub(crate) async fn is_cluster_down(node: &mut AdminConnection) -> io::Result<bo
         None => text(reply.as_bytes().unwrap_or_default()).contains("cluster_state:fail"),
     };
     Ok(node.call_all(&probes, is_down).await?.contains(&true))
+}
+
+/// Whether a node says that no hash slot has a primary.
+async fn knows_no_slots(node: &mut AdminConnection) -> bool {
+    let read = |reply: Value<'_>| text(reply.as_bytes().unwrap_or_default());
+    let info = node.call(&[b"CLUSTER", b"INFO"], read).await;
+    info.is_ok_and(|info| info.contains("cluster_slots_assigned:0"))
 }
 
 /// The clients of a node, by the first digits of their owners. These digits follow the `@` in the name of a client.

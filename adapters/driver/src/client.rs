@@ -300,7 +300,7 @@ impl Client {
                 // the nodes are still the seeds, and any of them can name the primaries
                 (true, false) => 1,
                 // the client will soon drop the seeds that have no slots
-                (true, true) => self.handle.state.lock().core.primaries().len(),
+                (true, true) => self.primaries().len(),
             };
             if is_over || left.is_zero() || votes + problems.filter(may_end).count() < must_vote {
                 let needed = needed + usize::from(!has_all_slots);
@@ -324,6 +324,15 @@ impl Client {
             }
         }
         nodes
+    }
+
+    /// The nodes that have hash slots, as far as the client knows. Empty without a cluster. For a short time,
+    /// [`nodes`](Self::nodes) may also have seeds without slots, and nodes that are importing their first slot.
+    #[must_use]
+    pub fn primaries(&self) -> NodeNames {
+        let client = &self.handle.state;
+        let shared = client.lock();
+        NodeNames::new(shared.core.primaries(), &client.names())
     }
 
     /// Returns a watch on the state of the nodes. It does not keep the client open.

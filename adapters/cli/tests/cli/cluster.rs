@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::{slice, thread};
 
 use quorlock_tests::connection::{Connection, keys};
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
 use quorlock_tests::{ports, turn};
 
@@ -404,6 +405,32 @@ fn list_notices_a_seed_that_is_cut_off() {
     let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
     assert_eq!(list.code(), 69, "{}", list.stderr);
     assert!(list.stderr.contains("CLUSTERDOWN"), "{}", list.stderr);
+}
+
+/// A node that has left its cluster says that the cluster is down.
+#[test]
+fn status_and_list_ignore_a_seed_that_knows_no_slots() {
+    let _turn = turn::take();
+    let primary = whole_cluster(Options::new());
+    let seed = Server::start(&Options::new().with_line("cluster-enabled yes"));
+    // the second handshake ends while the first map is on its way, so the client keeps both seeds for a while
+    let far = [(&primary, 60), (&seed, 75)].map(|(server, delay)| {
+        let proxy = Proxy::start(server.address());
+        proxy.switch_both(Link::Delay(Duration::from_millis(delay)));
+        proxy
+    });
+    for seeds in [[seed.url(), primary.url()], far.each_ref().map(Proxy::url)] {
+        let ask = |command| outcome(quorlock_on(command, &seeds, &["--cluster", "-w5"]));
+        let (status, list) = (ask("status"), ask("list"));
+        assert!(
+            status.stdout.contains("1 of 1 nodes vote"),
+            "{}",
+            status.stdout
+        );
+        assert_eq!(list.code(), 0, "{}", list.stderr);
+    }
+    let alone = outcome(quorlock_on("list", &[seed.url()], &["--cluster"]));
+    assert_eq!(alone.code(), 69, "{}", alone.stderr);
 }
 
 /// `list` reads this key to see whether the cluster is down.
