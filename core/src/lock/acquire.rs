@@ -831,6 +831,16 @@ impl Acquisition {
         }
         cx.learn_from(&round);
         self.waits_since = cx.now;
+        if let Some(waiter) = self.waiter_id()
+            && reason == AcquireFailure::Unreachable
+            && !self
+                .history()
+                .refusers(&round, |it| it.problem.is_permanent())
+                .is_empty()
+        {
+            // clients with other permissions may win during our pause
+            self.queue_again(cx, waiter.rank());
+        }
         let history = self.history_mut();
         // If we got some votes, we may have split them with a rival. On a slow network, assume that even without votes: in the
         // simulation, short pauses there cost up to a quarter of the throughput.

@@ -15,7 +15,7 @@ use quorlock_core::{
 
 use crate::support::told::{CHANNEL, asks_by};
 use crate::support::{
-    Command, Said, TTL, World, acquired, config, failure, held, millis, node, nodes,
+    Command, Said, TTL, World, acquired, config, failed, failure, held, millis, node, nodes,
 };
 
 const PLACE: u64 = 1_000;
@@ -343,6 +343,29 @@ fn a_waiter_keeps_its_rank_over_frozen_nodes_and_broken_connections() {
             [first, second, broken, timely].each_ref().map(turn),
             [name; 4]
         );
+    }
+}
+
+/// Other clients may have that permission. Other failures usually hit all clients alike, and must not change the order.
+#[test]
+fn a_waiter_without_a_permission_has_no_place_during_its_pauses() {
+    for (answer, leaves) in [
+        (failed("NOPERM no"), true),
+        (failed("TRYAGAIN later"), false),
+        (Said::TooFewReplicas { got: 0, wanted: 1 }, false),
+        (Said::ConnectionLost, false),
+    ] {
+        let (mut world, _, name) = waiting(3);
+        world.down(2);
+        let (mut round, _) = next_round(&mut world);
+        for _ in 0..3 {
+            world.answer(0, &round, Said::Done);
+            world.answer(1, &round, answer.clone());
+            let (next, gone) = next_round(&mut world);
+            assert_eq!(gone == [turn(&round)], leaves, "{answer:?}");
+            assert_eq!(turn(&next).text()[..16], name.text()[..16]);
+            round = next;
+        }
     }
 }
 
