@@ -130,7 +130,7 @@ impl Cli {
             if after_dashes.count() > run.command.len()
                 && run.key.as_ref().is_some_and(|key| !key.starts_with(b"-"))
             {
-                return Err("KEY is missing before `--`: quorlock run KEY -- CMD [ARGUMENT]..");
+                return Err("KEY must come before `--`: quorlock run KEY -- CMD [ARGUMENT]..");
             }
             if let Some(ticket) = &run.ticket {
                 run.key = Some(ticket.key().clone());

@@ -258,7 +258,7 @@ impl Observer {
         let ask = async |url: &NodeUrl| {
             let mut seed = self.open(url.clone()).await.ok()?;
             let is_down = is_cluster_down(&mut seed).await.ok()?;
-            // a node that has left its cluster is down too, but it has no map of slots to give
+            // a node that has left its cluster says so too, but it can't have given the client an old map
             (is_down && !knows_no_slots(&mut seed).await).then(|| url.name().to_owned())
         };
         let answers = join_all(self.urls.iter().filter(is_other).map(ask)).await;

@@ -137,8 +137,8 @@ fn start(
     block_on(session(args, secrets, &keys, groups, signals, report))
 }
 
-/// Fails if the program is missing or not executable. The adoption would use up the ticket, and no other worker could do the work.
-/// Other locks need no such check, and their former holder may still install the program.
+/// Fails if the program is missing or not executable. Without this check, the adoption would use up the ticket. Only tickets get
+/// the check: with other locks, the holder may install the program while we wait.
 fn check_program(program: &OsStr) -> Result<(), Failed> {
     // other errors mean that there is no `PATH`, and then the system has a default
     if which::which(program) != Err(which::Error::CannotFindBinaryPath) {
@@ -150,7 +150,7 @@ fn check_program(program: &OsStr) -> Result<(), Failed> {
         ErrorKind::NotFound
     };
     let error = format!(
-        "{} is missing or not executable, so the ticket was not used. After --ticket, give CMD without KEY",
+        "the program `{}` is missing or not executable, so the ticket was not used: quorlock run --ticket TICKET CMD",
         program.display()
     );
     Err(Failed::new(Exit::of_exec_error(&kind.into()), error))

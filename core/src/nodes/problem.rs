@@ -83,7 +83,7 @@ pub enum Problem {
     },
     /// The node has named another primary of the cluster, but the client already has [`MAX_NODES`] nodes.
     TooManyPrimaries,
-    /// The node has not answered, and it has answered an earlier round of this request only after that had timed out. A round may
+    /// The node has not answered this round, and its answer to an earlier round of this request came too late. A round may
     /// take half of the lease, and at most [`Timing::round_timeout`](crate::Timing).
     TooSlow,
 }
@@ -216,7 +216,9 @@ impl fmt::Display for Problem {
                 Ok(())
             }
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
-            Self::TooSlow => f.write_str("it answers too late: a lease must last more than twice as long as an answer takes"),
+            Self::TooSlow => f.write_str(
+                "it answers too late: an answer must take less than half of the lease, and less than round_timeout (5 s by default)",
+            ),
             Self::TokenTooHigh => {
                 f.write_str("its clock is far behind the clocks or the token counters of the other nodes: synchronise the clocks")
             }

@@ -222,7 +222,7 @@ fn a_word_of_cmd_does_not_replace_a_missing_key() {
             &[],
             &[&["--embedded=1"], words].concat(),
             64,
-            &["KEY is missing"],
+            &["KEY must come before"],
         );
     }
     for words in [
