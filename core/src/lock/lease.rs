@@ -871,7 +871,8 @@ impl Lease {
         // our place in a fair queue may outlast the key, and would then keep other waiters away
         if let Some(mut places) = self.upkeep.places {
             cx.give_up_places(&self.keys, &places);
-            places.nodes = places.nodes.difference(cx.nodes.connected);
+            // on the other nodes, it expires or ends with the release of the lock
+            places.nodes = NodeSet::EMPTY;
             self.upkeep.places = Some(places);
         }
         cx.emit(Event::Lost(LeaseLost {

@@ -40,6 +40,12 @@ fn i18_locks_go_with_their_slots_through_a_cluster() {
     sweep_all_events(Profile::Cluster, seeds(600_000, 4 * SEEDS));
 }
 
+/// The lock has asked two nodes for a place, because its slot has moved. The releases for both would go to the same node.
+#[test]
+fn a_lost_lock_in_a_cluster_gives_up_its_place_only_once() {
+    assert_eq!(run(&Profile::Mixed.plan(109_023)).violation, None);
+}
+
 /// Nodes forbid commands and answer with errors, and late commands overtake their releases.
 #[test]
 fn i18_nodes_may_refuse_commands() {
