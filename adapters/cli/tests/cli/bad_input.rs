@@ -225,6 +225,7 @@ fn a_word_of_cmd_does_not_replace_a_missing_key() {
             &["KEY must come before"],
         );
     }
+    refuses(&[], &["--embedded=1", "key", "--"], 64, &["CMD is missing"]);
     for words in [
         &["--", "-key", "echo", "--"][..],
         &["key", "echo", "--"],

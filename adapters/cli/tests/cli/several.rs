@@ -124,7 +124,7 @@ fn when_one_part_is_lost_the_command_ends() {
 #[test]
 fn keys_are_given_one_way_and_once() {
     for (keys, words) in [
-        (&[][..], "CMD is missing"),
+        (&[][..], "KEY must come before"),
         (&["--key", ""], "must not be empty"),
         (&["--embedded", "1", "--key", "a", "--key", "a"], "twice"),
     ] {
