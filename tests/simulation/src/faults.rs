@@ -30,8 +30,8 @@ pub const ALL: &[Fault] = &[
     Fault {
         name: "grants of an earlier round count",
         file: "core/src/lock/acquire.rs",
-        old: "let is_current = self.attempt == command.attempt;\n        if let Some(history)",
-        new: "let is_current = self.attempt >= command.attempt;\n        if let Some(history)",
+        old: "let is_current = self.attempt == command.attempt;",
+        new: "let is_current = self.attempt >= command.attempt;",
         noticed: &[("slow-majority", "I16, a grant counts for its round")],
     },
     Fault {
