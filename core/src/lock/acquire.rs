@@ -500,7 +500,7 @@ impl Acquisition {
         let places = self.places.as_mut()?;
         if self.request.wait != Wait::Try {
             if places.queue.waiter.is_none()
-                && let Some(server_us) = cx.nodes.server_us(cx.now)
+                && let Some(server_us) = cx.queue_time(&self.request.keys)
             {
                 let waited = cx.now.duration_since(self.requested).as_micros();
                 let since = server_us.saturating_sub(u64::try_from(waited).unwrap_or(u64::MAX));

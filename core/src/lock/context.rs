@@ -251,6 +251,14 @@ impl Context {
         }
     }
 
+    /// The time by which the fair queue of these keys is ordered, in µs since 1970. In a cluster, only the primary of the keys
+    /// counts: the client seldom reads the other clocks, and a client that reads them too low would overtake all others.
+    pub(crate) fn queue_time(&self, keys: &Keys) -> Option<u64> {
+        let voters = self.group(keys, self.nodes.eligible).voters;
+        let voting = voters.intersection(self.nodes.eligible);
+        self.nodes.server_us_of(voting, self.now)
+    }
+
     /// Whether too few voters of these keys are `eligible` at present.
     pub(crate) fn lacks_quorum(&self, keys: &Keys) -> bool {
         let group = self.group(keys, self.nodes.eligible);

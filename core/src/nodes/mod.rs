@@ -568,7 +568,12 @@ impl Nodes {
 
     /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks.
     pub(crate) fn server_us(&self, now: Instant) -> Option<u64> {
-        let clocks = self.eligible.iter().filter_map(|node| self.clock(node));
+        self.server_us_of(self.eligible, now)
+    }
+
+    /// The lower median of the clocks of these nodes, in µs since 1970.
+    pub(crate) fn server_us_of(&self, nodes: NodeSet, now: Instant) -> Option<u64> {
+        let clocks = nodes.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;
         for (time, clock) in room.iter_mut().zip(clocks) {

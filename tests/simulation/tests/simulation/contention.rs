@@ -8,7 +8,8 @@ use quorlock_simulation::plan::{
     Clock, Distance, Ending, Fault, FaultKind, Finish, Memory, Network, Operation, Plan, Replicas,
     Settings, Weather, Writes,
 };
-use quorlock_simulation::run;
+use quorlock_simulation::trace::Item;
+use quorlock_simulation::{record, run};
 
 /// The longest delay between a client and a node without faults.
 const WAY: Duration = Duration::from_micros(200);
@@ -530,4 +531,31 @@ fn a_waiter_that_can_never_win_lets_the_others_go_first() {
             "{round_trips:?}: {grants} grants"
         );
     }
+}
+
+/// How often each client gets the lock.
+fn grants_by_client<const CLIENTS: usize>(plan: &Plan) -> [u64; CLIENTS] {
+    let (outcome, trace) = record(plan);
+    assert_eq!(outcome.violation, None);
+    let mut grants = [0; CLIENTS];
+    for item in trace.items {
+        if let Item::Validity { client, .. } = item {
+            grants[client] += 1;
+        }
+    }
+    grants
+}
+
+/// All clients are beside the second primary, which has the key. The first client is far from the other primaries, so it reads
+/// their clocks too low.
+#[test]
+fn other_primaries_of_a_cluster_do_not_change_the_order_of_a_queue() {
+    let mut plan = regions(1, &[[40, 2, 40], [2; 3], [2; 3], [2; 3]], ms(1_000));
+    (plan.settings.cluster, plan.settings.fairness) = (Some(3), Fairness::QUEUE);
+    for it in &mut plan.operations {
+        (it.hold, it.finish) = (ms(1), Finish::Again);
+    }
+    let grants: [u64; 4] = grants_by_client(&plan);
+    let is_equal = |it: &u64| *it > 40 && it.abs_diff(grants[0]) <= 2;
+    assert!(grants.iter().all(is_equal), "{grants:?}");
 }
