@@ -489,7 +489,10 @@ impl Acquisition {
         match answer {
             Ok(true) => self.on_vote(cx, node, command, Ok(AcquireReply::Granted)),
             // the round is over, and the node has given no reason for its refusal
-            Ok(false) => Next::Stay,
+            Ok(false) => {
+                self.note_answer_time(cx, node, command.attempt);
+                Next::Stay
+            }
             Err(error) => self.on_vote(cx, node, command, Err(error)),
         }
     }

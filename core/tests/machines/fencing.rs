@@ -656,6 +656,19 @@ fn publishing(count: usize) -> World {
     world
 }
 
+/// A refused `SET` is no vote, but it shows how long the node takes to answer.
+#[test]
+fn a_late_refusal_of_set_shows_that_a_node_is_too_slow() {
+    let mut world = publishing(1);
+    world.acquire(Wait::Until(at(TTL)));
+    let set = claims(&mut world).remove(0);
+    run_to(&mut world, TTL / 2);
+    world.answer(0, &set, held(0));
+    world.set.handle_timeout(at(TTL));
+    let problems = failure(world.event()).problems;
+    assert_eq!(problems, [(node(0), Problem::TooSlow)]);
+}
+
 /// Answers all commands as if another client held the lock on all nodes.
 fn refuse_all(world: &mut World) {
     while let Some(command) = world.poll_command() {
