@@ -516,14 +516,15 @@ impl Acquisition {
 
     /// Notes whether a node has answered this attempt in time. That may move a [slow waiter](super::slow_waiter) in the fair queues.
     fn note_answer_time(&mut self, cx: &mut Context, node: NodeId, attempt: u32) {
-        let is_timely =
-            attempt == self.attempt && self.latest_round().is_some_and(|it| cx.now < it.ends);
+        let is_current = attempt == self.attempt;
+        let latest = self.latest_round().copied();
         let rank = self.waiter_id().map(WaiterId::rank);
+        let waits_for_replicas = self.history().missing_replicas(cx, node).is_some();
         let late_answers = &mut self.history_mut().late_answers;
-        let new_rank = if is_timely {
-            late_answers.on_timely_answer(node)
-        } else {
-            late_answers.on_late_answer(cx, node, attempt, rank)
+        let new_rank = match latest.filter(|it| is_current && cx.now < it.ends) {
+            Some(round) => late_answers.on_timely_answer(node, &round),
+            None if waits_for_replicas => return late_answers.ignore(attempt),
+            None => late_answers.on_late_answer(cx, node, attempt, rank),
         };
         if let Some(rank) = new_rank {
             self.queue_again(cx, rank);
@@ -568,7 +569,7 @@ impl Acquisition {
             if answer.is_ok() {
                 self.note_answer_time(cx, node, command.attempt);
             } else {
-                history.late_answers.on_error(command.attempt);
+                history.late_answers.ignore(command.attempt);
             }
         }
         match self.state {

@@ -5,16 +5,13 @@ use core::time::Duration;
 
 use super::acquire::{Acquisition, Next, State};
 use super::context::Context;
+use super::history::REPLICA_OUTAGE;
 use super::round::{Round, quorum_free_at};
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::quorum::Group;
 use crate::time::Instant;
-
-/// For this long after a node's grant has reached too few replicas, the client assumes that other clients' grants there do too.
-/// Another client's key on that node then probably does not mean that it holds the lock.
-const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 
 impl Acquisition {
     /// Reports that the acquisition has failed in this round, with the problem of each node.
@@ -95,19 +92,22 @@ impl Acquisition {
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_since(round)) {
             return Some(refusal.problem.clone());
         }
-        let is_slow = self.history().late_answers.slow_nodes.contains(node);
-        let silence = match cx.nodes.problem(node, cx.now) {
+        match cx.nodes.problem(node, cx.now) {
             // a node that has no problem and was not asked has nothing to report
-            None if !round.asked.contains(node) => return None,
-            None | Some(Problem::Silent) if is_slow => Problem::TooSlow,
+            None if !round.asked.contains(node) => None,
+            None | Some(Problem::Silent) => Some(self.why_silent(cx, node)),
+            problem => problem,
+        }
+    }
+
+    /// Why a connected node has not answered.
+    fn why_silent(&self, cx: &Context, node: NodeId) -> Problem {
+        let history = self.history();
+        match history.missing_replicas(cx, node) {
+            Some(problem) => problem.clone(),
+            None if history.late_answers.slow_nodes.contains(node) => Problem::TooSlow,
             None => Problem::Silent,
-            problem => return problem,
-        };
-        // if the node has lately had too few replicas, it probably waits for them again
-        let wait = cx.config.replication.map(|it| it.timeout);
-        let last = self.history().unreplicated.of(node);
-        let recent = last.filter(|it| cx.now < it.at + REPLICA_OUTAGE + wait.unwrap_or_default());
-        Some(recent.map_or(silence, |it| it.problem.clone()))
+        }
     }
 
     /// The nodes that have not granted the lock in a round, with their reasons.

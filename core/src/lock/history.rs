@@ -17,6 +17,10 @@ use crate::token::{FencingToken, longest_lead};
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 pub(super) const SLOW_NODE: Duration = Duration::from_millis(400);
 
+/// For this long after a node's grant has reached too few replicas, the client assumes that other clients' grants there do too.
+/// Another client's key on that node then probably does not mean that it holds the lock.
+pub(super) const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
+
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct History {
@@ -71,6 +75,13 @@ impl History {
                     .note(node, (cx.now, round.number()), problem);
             }
         }
+    }
+
+    /// The problem of a node that has lately had too few replicas. If that node is silent, it probably waits for them again.
+    pub(super) fn missing_replicas(&self, cx: &Context, node: NodeId) -> Option<&Problem> {
+        let wait = cx.config.replication.map(|it| it.timeout);
+        let last = self.unreplicated.of(node)?;
+        (cx.now < last.at + REPLICA_OUTAGE + wait.unwrap_or_default()).then_some(&last.problem)
     }
 
     /// Whether a message has started this round, and has probably woken no other client.

@@ -240,6 +240,11 @@ impl Round {
         };
     }
 
+    /// Nodes that have granted the lock, or are contended.
+    pub(super) const fn voted(&self) -> NodeSet {
+        self.granted.union(self.contended)
+    }
+
     const fn answered(&self) -> NodeSet {
         self.granted.union(self.contended).union(self.failed)
     }
@@ -287,8 +292,7 @@ impl Round {
 
     /// Ends the time of the round: nodes without an answer have failed.
     pub(crate) const fn expire(&mut self) {
-        let answered = self.granted.union(self.contended);
-        self.failed = self.group.voters.difference(answered);
+        self.failed = self.group.voters.difference(self.voted());
         self.to_ask_later = NodeSet::EMPTY;
     }
 

@@ -4,8 +4,8 @@
 //! places. If it stayed first in the queue, other clients would hardly ever get the lock.
 //!
 //! A frozen node also makes rounds time out, and that must not change the order. So one late answer only marks the node as slow.
-//! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when the
-//! node answers in time.
+//! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when a
+//! quorum answers in time.
 
 use super::context::Context;
 use super::round::Round;
@@ -36,24 +36,22 @@ impl LateAnswers {
     /// Notes that a round has timed out, unless a quorum has voted.
     pub(super) fn on_timeout(&mut self, attempt: u32, round: &Round) {
         let expects_answer = !round.pending().intersection(round.asked).is_empty();
-        if expects_answer
-            && !round
-                .group
-                .suffices_with(round.granted.union(round.contended))
-        {
+        if expects_answer && !round.group.suffices_with(round.voted()) {
             self.timed_out.get_or_insert((attempt, round.started));
         }
     }
 
-    /// A command of this attempt has failed, for example because its connection has ended. That says nothing about distance.
-    pub(super) fn on_error(&mut self, attempt: u32) {
+    /// The timeout of this attempt says nothing about distance: a command has failed, or a node has waited for its replicas.
+    pub(super) fn ignore(&mut self, attempt: u32) {
         self.timed_out.take_if(|(it, _)| *it == attempt);
     }
 
     /// A node has answered the latest round in time. Returns the former rank of the waiter, if it may move forward again.
-    pub(super) fn on_timely_answer(&mut self, node: NodeId) -> Option<u64> {
-        let was_slow = self.slow_nodes.remove(node);
-        self.former_rank.take_if(|_| was_slow)
+    pub(super) fn on_timely_answer(&mut self, node: NodeId, round: &Round) -> Option<u64> {
+        self.slow_nodes.remove(node);
+        let timely = round.voted().union(node.into());
+        self.former_rank
+            .take_if(|_| round.group.suffices_with(timely))
     }
 
     /// A node has answered an attempt that is over. If a fair waiter must move back from its `rank`, returns the new one.

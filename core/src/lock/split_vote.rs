@@ -150,8 +150,7 @@ pub(crate) fn next_step(round: &Round, skipped: NodeSet) -> Option<SplitStep> {
     let (silent, expected) = (pending.intersection(skipped), pending.difference(skipped));
     let first = round.granted.union(rivals).union(expected).iter().next();
     let wins_tie_break = first.is_some_and(|node| round.granted.contains(node));
-    let answered = round.granted.union(round.contended);
-    if answered.len() < group.needed {
+    if round.voted().len() < group.needed {
         // Fewer nodes than a quorum have answered, so no client can win yet. The winner of the tie-break waits even for
         // stragglers.
         let goes_on = round.decision() == Decision::Lost && wins_tie_break;

@@ -285,11 +285,14 @@ fn next_round(world: &mut World) -> (Command, Vec<WaiterId>) {
     let mut gone = Vec::new();
     for _ in 0..20 {
         while let Some(command) = world.poll_command() {
-            if command.operation() == Operation::Acquire {
-                return (command, gone);
+            match command.operation() {
+                Operation::Acquire => return (command, gone),
+                Operation::Subscribe => world.answer_all(&command, &Said::Done),
+                _ => {
+                    gone.extend(command.queue.unwrap().waiter);
+                    world.answer_all(&command, &Said::Missing);
+                }
             }
-            gone.extend(command.queue.unwrap().waiter);
-            world.answer_all(&command, &Said::Missing);
         }
         world.now = world.set.poll_timeout().unwrap();
         world.set.handle_timeout(world.now);
@@ -322,6 +325,40 @@ fn a_slow_waiter_moves_back_until_it_gets_an_answer_in_time() {
     assert_eq!(gone, [turn(&behind)]);
     assert_eq!(turn(&round).text()[..16], name.text()[..16]);
     assert_ne!(turn(&round), name, "a repeated release would remove it");
+}
+
+/// The waiter has needed the slow node only because the third one was down.
+#[test]
+fn a_slow_waiter_moves_forward_when_other_nodes_are_a_quorum_again() {
+    let (mut world, _, name) = waiting(3);
+    world.down(2);
+    for _ in 0..2 {
+        let (round, _) = next_round(&mut world);
+        world.answer(0, &round, Said::Done);
+        world.now += millis(TTL / 2);
+        world.set.handle_timeout(world.now);
+        world.answer(1, &round, Said::Done);
+    }
+    world.ready_with(2, facts(world.now));
+    let (behind, _) = next_round(&mut world);
+    assert_ne!(turn(&behind).text()[..16], name.text()[..16]);
+    for node in [0, 2] {
+        world.answer(node, &behind, Said::NotNext(millis(PLACE)));
+    }
+    let (round, _) = next_round(&mut world);
+    assert_eq!(turn(&round).text()[..16], name.text()[..16]);
+}
+
+/// The nodes wait for their replicas for longer than a round. That also delays their next answers, and it hits all clients.
+#[test]
+fn a_waiter_keeps_its_rank_if_missing_replicas_make_answers_late() {
+    let (mut world, _, name) = waiting(3);
+    let too_few = Said::TooFewReplicas { got: 0, wanted: 1 };
+    for answer in [&too_few, &held(LEFT), &held(LEFT), &too_few] {
+        let (round, _) = next_round(&mut world);
+        assert_eq!(turn(&round), name);
+        answer_late(&mut world, &round, answer);
+    }
 }
 
 #[test]
