@@ -810,19 +810,15 @@ impl Acquisition {
         // too, no client would get the lock.
         let must_go_on =
             wait == Wait::Try && adoption.is_none() && round.has_lost_tie_break_by_token();
+        let retry_ends = self.end_of_retry(cx, &round);
         let history = self.history_mut();
         if history.prepare_immediate_retry(cx, &round) || must_go_on {
             history.immediate_retries += 1;
-            let in_time = round.ends.min(wait.deadline()) > cx.now;
-            if in_time && history.immediate_retries <= MOST_IMMEDIATE_RETRIES {
+            let may_retry = history.immediate_retries <= MOST_IMMEDIATE_RETRIES;
+            if let Some(ends) = retry_ends.filter(|_| may_retry) {
                 // the lock may be free, so the new round follows as soon as the nodes have capacity
                 history.note_round(cx, round);
-                // The first waiter of a fair queue holds up all others until it wins. So it gets the time of a whole round, because
-                // the rest of this one may be less than a round trip.
-                return match self.waiter_id() {
-                    Some(_) => self.ask_nodes(cx),
-                    None => self.ask_nodes_until(cx, round.ends),
-                };
+                return self.ask_nodes_until(cx, ends);
             }
         }
         if !postpones_retry {
@@ -862,6 +858,22 @@ impl Acquisition {
         } else {
             Next::Subscribe(reason)
         }
+    }
+
+    /// When an immediate retry of a lost round would end. `None` if there is no time for it.
+    fn end_of_retry(&self, cx: &Context, round: &Round) -> Option<Instant> {
+        // the first waiter of a fair queue holds up all others until it wins, so it gets the time of a whole round
+        let ends = match self.waiter_id() {
+            Some(_) => cx.round_end(self.request.ttl),
+            None => round.ends,
+        };
+        let mut needed = Duration::ZERO;
+        if round.needs_higher_token() && !round.granted.is_empty() {
+            // If the far nodes can't answer in time, the retry would only keep other clients from the near ones.
+            let round_trips = if round.asked_twice.is_empty() { 1 } else { 2 };
+            needed = cx.age_of(round) / round_trips;
+        }
+        (cx.now + needed < ends.min(self.request.wait.deadline())).then_some(ends)
     }
 
     /// The caller's deadline has passed during a round.

@@ -68,16 +68,26 @@ fn a_tenure_has_the_token_that_its_round_proposed() {
     );
 }
 
+/// A single try may take half of the lease.
 #[test]
-fn a_round_with_a_low_token_is_not_repeated_at_the_deadline() {
-    let mut world = world(&[0]);
-    world.acquire(Wait::Until(at(100)));
-    let command = world.command(Operation::Acquire);
-    world.now = at(100);
-    let counter = command.token.unwrap().get();
-    world.answer(0, &command, Said::TokenTooLow(counter));
-    failure(world.event());
-    world.no_command();
+fn a_round_with_a_low_token_is_repeated_only_if_there_is_time_for_the_answer() {
+    for (wait, took, is_repeated) in [
+        (Wait::Until(at(100)), 49, true),
+        (Wait::Until(at(100)), 50, false),
+        (Wait::Until(at(100)), 100, false),
+        (Wait::Try, TTL / 4 - 1, true),
+        (Wait::Try, TTL / 4, false),
+    ] {
+        let mut world = world(&[0, 0]);
+        world.acquire(wait);
+        let command = world.command(Operation::Acquire);
+        world.answer(0, &command, Said::Done);
+        world.now = at(took);
+        let counter = command.token.unwrap().get();
+        world.answer(1, &command, Said::TokenTooLow(counter));
+        world.command(Operation::Release);
+        assert_eq!(world.next_command().is_some(), is_repeated, "{took} ms");
+    }
 }
 
 #[test]

@@ -533,6 +533,28 @@ fn a_waiter_that_can_never_win_lets_the_others_go_first() {
     }
 }
 
+/// The distant client asks again and again, each time for less than two round trips. Its first token is too low, and a retry can't
+/// finish in time. That retry would only block the near node until the next request takes it.
+#[test]
+fn a_distant_client_with_short_deadlines_does_not_stop_the_others() {
+    let near = [1; 3];
+    let mut plan = regions(1, &[[600, 1, 1], near, near, near], ms(20_000));
+    plan.faults.push(down(1));
+    for it in &mut plan.operations {
+        (it.at, it.hold, it.finish) = (ms(3_000), ms(200), Finish::Again);
+    }
+    let distant = plan.operations.remove(0);
+    plan.operations.extend((0..17).map(|count| Operation {
+        at: distant.at + ms(1_000 * count),
+        patience: Some(ms(999)),
+        finish: Finish::Release,
+        ..distant
+    }));
+    // 87 grants are possible
+    let grants = run(&plan).tally.acquired;
+    assert!(grants >= 60, "{grants} grants");
+}
+
 /// How often each client gets the lock.
 fn grants_by_client<const CLIENTS: usize>(plan: &Plan) -> [u64; CLIENTS] {
     let (outcome, trace) = record(plan);
