@@ -526,10 +526,12 @@ impl Lease {
         }
         self.upkeep.renewing.remove(node);
         let has_won = |it: Renewal| it.outcome == Decision::Won && it.group.voters.contains(node);
-        let is_after_quorum = self.upkeep.renewal.is_some_and(has_won);
+        let is_taken = matches!(answer, Ok(ExtendReply::HeldByOther(_)));
+        let needs_repair = self.upkeep.renewal.is_some_and(has_won)
+            && (is_taken || *answer == Ok(ExtendReply::Missing));
         if self.attempt != command.attempt {
             self.note_keys_end(cx);
-            if is_after_quorum && *answer == Ok(ExtendReply::Missing) {
+            if needs_repair {
                 // a slow node may never answer before the next renewal
                 self.repair(cx, node.into());
             }
@@ -556,7 +558,6 @@ impl Lease {
         // this node again.
         let is_early = *answer == Ok(ExtendReply::Missing) && upkeep.resent_repair.contains(node);
         let reply = answer.as_ref().ok().copied().filter(|_| !is_early);
-        let is_taken = matches!(reply, Some(ExtendReply::HeldByOther(_)));
         match reply {
             // even if too few replicas have the renewal, this node has our key
             Some(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
@@ -581,10 +582,7 @@ impl Lease {
             // takes it again in the next one. So delete that key.
             cx.delete_key(self.keys.clone(), **owner, node.into());
         }
-        if is_after_quorum && is_taken {
-            self.renew_early(cx);
-        }
-        if is_after_quorum && reply == Some(ExtendReply::Missing) {
+        if needs_repair && !is_early {
             self.repair(cx, node.into());
         } else {
             self.settle_renewal(cx);
@@ -637,9 +635,6 @@ impl Lease {
             if self.auto_extend {
                 self.renew_at = renew_at(self.id, renewal.started, renewal.ttl, validity);
             }
-            if !renewal.held_by_other.is_empty() {
-                self.renew_early(cx);
-            }
             cx.emit(Event::Extended(Extended {
                 lock,
                 user_data,
@@ -647,7 +642,7 @@ impl Lease {
                 extended: renewal.renewed,
                 repaired: core::mem::take(&mut self.upkeep.repaired),
             }));
-            self.repair(cx, renewal.missing);
+            self.repair(cx, renewal.without());
             return;
         }
         self.upkeep.failures += 1;
@@ -696,6 +691,8 @@ impl Lease {
     /// Takes the lock again on nodes that have lost the key, or were down before. This is safe because a quorum has just
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repair is no vote. The node votes again in the next
     /// renewal.
+    ///
+    /// A node with the key of another owner gets a repair too, because a waiter releases its key after one round trip.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
         // Repair stalled nodes too. A very slow node is stalled each time its answer arrives, so it would never get a repair.
         let nodes = nodes.intersection(cx.nodes.connected);
@@ -749,9 +746,14 @@ impl Lease {
             Ok(AcquireReply::TooFewReplicas { .. }) => {
                 self.confirmed.insert(node);
             }
-            Ok(AcquireReply::HeldByOther(_)) => {
+            Ok(AcquireReply::HeldByOther(left)) => {
                 self.upkeep.missing.insert(node);
                 self.renew_early(cx);
+                if left.is_some_and(|it| it <= cx.config.max_ttl.as_duration()) {
+                    // A waiter may take this node again and again. So try often, and not at the same pace as the waiter.
+                    let pause = cx.random.up_to(self.wanted.as_duration() / 16);
+                    self.renew_by(cx.now + pause);
+                }
                 // we may still have some of several keys there, as the release will show
                 if !self.keys.are_several() {
                     self.may_hold.remove(node);

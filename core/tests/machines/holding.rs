@@ -399,9 +399,10 @@ fn a_node_that_lacked_the_script_after_the_grant_gets_the_key_soon() {
     }
 }
 
-/// The node refuses after the grant, and the rival's key stays for a while. The pauses between the renewals double.
+/// The node refuses after the grant, and the other key has no end. The pauses between the renewals double.
 #[test]
-fn a_node_with_the_key_of_a_rival_is_asked_again_until_it_is_repaired() {
+fn a_node_with_the_key_of_another_owner_is_asked_again_until_it_is_repaired() {
+    let taken = Said::HeldByOther(None);
     for order in [[0, 1, 2], [1, 2, 0]] {
         let mut world = World::new(3);
         let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
@@ -409,24 +410,22 @@ fn a_node_with_the_key_of_a_rival_is_asked_again_until_it_is_repaired() {
         let command = world.command(Operation::Acquire);
         world.answer(1, &command, Said::Done);
         world.answer(2, &command, Said::Done);
-        world.answer(0, &command, held(TTL));
-        for (due, said) in [(20, held(TTL)), (40, held(TTL)), (80, Said::Missing)] {
+        world.answer(0, &command, taken.clone());
+        for due in (0..8).map(|doubled| 20 << doubled) {
             world.event();
-            world.run_to(3_000);
+            world.run_to(5_000);
             assert_eq!(world.now, at(due));
             let renewal = world.command(Operation::Extend);
             for index in order {
-                world.answer(
-                    index,
-                    &renewal,
-                    if index == 0 { said.clone() } else { Said::Done },
-                );
+                let said = if index == 0 { &taken } else { &Said::Done };
+                world.answer(index, &renewal, said.clone());
             }
+            let repair = world.command(Operation::Repair);
+            let said = if due < 2_000 { &taken } else { &Said::Done };
+            world.answer(0, &repair, said.clone());
         }
-        let repair = world.command(Operation::Repair);
-        world.answer(0, &repair, Said::Done);
         world.event();
-        world.run_to(3_000);
+        world.run_to(5_300);
         world.no_command();
     }
 }

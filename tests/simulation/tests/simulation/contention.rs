@@ -555,6 +555,26 @@ fn a_distant_client_with_short_deadlines_does_not_stop_the_others() {
     assert!(grants >= 60, "{grants} grants");
 }
 
+/// Both clients ask at the same time, and the first one wins with two nodes. The waiter is beside the third node. It takes that node
+/// each time it renews its places, and gives it back a round trip later. Eight seconds after the grant, another node freezes.
+#[test]
+fn a_holder_gets_the_third_node_although_a_distant_waiter_keeps_taking_it() {
+    let is_lost = |seed: &u64| {
+        let mut plan = regions(*seed, &[[2, 80, 150], [150, 220, 2]], ms(21_000));
+        plan.settings.fairness = Fairness::QUEUE;
+        for it in &mut plan.operations {
+            (it.at, it.hold, it.auto_extend) = (ms(2_000), ms(30_000), true);
+        }
+        plan.faults.push(pause(1, ms(10_000), ms(60_000)));
+        let outcome = run(&plan);
+        assert_eq!(outcome.violation, None);
+        (outcome.tally.acquired, outcome.tally.lost) != (1, 0)
+    };
+    // each repair has a chance of about a half
+    let lost: Vec<_> = (0..200).filter(is_lost).collect();
+    assert!(lost.len() <= 2, "{lost:?}");
+}
+
 /// How often each client gets the lock.
 fn grants_by_client<const CLIENTS: usize>(plan: &Plan) -> [u64; CLIENTS] {
     let (outcome, trace) = record(plan);
