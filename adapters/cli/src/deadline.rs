@@ -117,9 +117,11 @@ impl DeadlineRule {
         }
     }
 
-    /// How often to check for a renewal, so that the deadline moves in time.
-    pub(crate) fn refresh(self) -> Duration {
-        (self.ttl / 20).min(Duration::from_millis(250))
+    /// How long to wait before the next check for a renewal, so that the deadline moves in time. The pauses shrink as a signal
+    /// comes near: it is due in `left`.
+    pub(crate) fn refresh(self, left: Duration) -> Duration {
+        let longest = (self.ttl / 20).min(Duration::from_millis(250));
+        (left / 8).max(Duration::from_millis(2)).min(longest)
     }
 
     fn margin(self) -> Duration {

@@ -189,7 +189,7 @@ impl Supervisor {
                     self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
                     lost = Some(part);
                 }
-                () = tokio::time::sleep(rule.refresh()) => {}
+                () = tokio::time::sleep(rule.refresh(told.terminate.since(Moment::now()))), if lost.is_none() => {}
             }
             if lost.is_none()
                 && let Some(deadline) = deadline(guard, rule)
@@ -275,7 +275,7 @@ async fn kill_if_late(
         if left.is_zero() {
             break;
         }
-        tokio::time::sleep(left.min(rule.refresh())).await;
+        tokio::time::sleep(left.min(rule.refresh(left))).await;
     }
     // If this process was stopped, timers fire before the event loop has seen that the keeper has reported.
     tokio::task::yield_now().await;

@@ -275,6 +275,23 @@ fn an_outage_of_a_third_of_the_lease_goes_unnoticed() {
     );
 }
 
+/// `SIGTERM` is due 3.7 s after the start of this lease. The keeper must learn of the renewal before that.
+#[test]
+fn a_renewal_just_before_the_deadline_saves_the_command() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let marks = Marks::new();
+    let script = "echo $$ > part; mv part pid; sleep 4; exit 5";
+    let (running, _) = start(&fleet, &marks, "5s", "5s", script);
+    let lease = fresh_lease(&fleet, "key", Duration::from_secs(5));
+    fleet[0].pause();
+    let back = lease.started + Duration::from_millis(3_600);
+    thread::sleep(back.saturating_duration_since(Instant::now()));
+    fleet[0].resume();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 5, "{}", outcome.stderr);
+}
+
 #[test]
 fn a_minority_that_stops_is_no_loss() {
     let _turn = turn::take();
