@@ -75,7 +75,8 @@ impl Request {
     }
 
     /// Tries the lock without waiting for another owner. This takes at most half of the lease, and at most
-    /// [`Timing::round_timeout`](quorlock_core::Timing::round_timeout), even if the nodes are busy with other locks.
+    /// [`Timing::round_timeout`](quorlock_core::Timing::round_timeout), even if the nodes are busy with other locks, or are
+    /// still connecting.
     ///
     /// # Errors
     /// See [`AcquireError`].
