@@ -864,14 +864,17 @@ impl Acquisition {
     fn end_of_retry(&self, cx: &Context, round: &Round) -> Option<Instant> {
         // the first waiter of a fair queue holds up all others until it wins, so it gets the time of a whole round
         let ends = match self.waiter_id() {
-            Some(_) => cx.round_end(self.request.ttl),
-            None => round.ends,
+            Some(_) if cx.now < round.ends => cx.round_end(self.request.ttl),
+            Some(_) | None => round.ends,
         };
         let mut needed = Duration::ZERO;
         if round.needs_higher_token() && !round.granted.is_empty() {
-            // If the far nodes can't answer in time, the retry would only keep other clients from the near ones.
+            // If the nodes that have refused the token are too far away, the retry would only keep other clients from the near ones.
+            let refusals = round.token_too_low.iter();
+            let refusals = refusals.filter_map(|node| self.history().refusals.of(node));
+            let refused_at = refusals.map(|it| it.at).max().unwrap_or(cx.now);
             let round_trips = if round.asked_twice.is_empty() { 1 } else { 2 };
-            needed = cx.age_of(round) / round_trips;
+            needed = refused_at.duration_since(cx.asked_at(round)) / round_trips;
         }
         (cx.now + needed < ends.min(self.request.wait.deadline())).then_some(ends)
     }

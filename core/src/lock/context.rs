@@ -132,13 +132,12 @@ impl Context {
     pub(crate) fn learn_from(&mut self, round: &Round) {
         self.nodes
             .note_missed_round(self.now, round.pending().intersection(round.asked));
-        self.round_took = self.age_of(round);
+        self.round_took = self.now.duration_since(self.asked_at(round));
     }
 
-    /// How long a round has taken so far, without its wait for connections.
-    pub(crate) fn age_of(&self, round: &Round) -> Duration {
-        let asked = round.started.max(self.asked_after_connect_at);
-        self.now.duration_since(asked)
+    /// When a round has asked its nodes. That is later than its start if it has waited for connections.
+    pub(crate) fn asked_at(&self, round: &Round) -> Instant {
+        round.started.max(self.asked_after_connect_at)
     }
 
     /// The unit of the pauses between rivals. It is limited, because the last round may have waited for a slow node.

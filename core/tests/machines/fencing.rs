@@ -90,6 +90,23 @@ fn a_round_with_a_low_token_is_repeated_only_if_there_is_time_for_the_answer() {
     }
 }
 
+/// The round waits for a node that seems to wait for its replicas. That time says nothing about the distance of the other nodes.
+#[test]
+fn the_wait_for_a_frozen_node_does_not_rule_out_a_retry() {
+    let mut world = World::with(&Config {
+        replication: Some(Replication::new(1)),
+        ..fenced(3)
+    });
+    world.acquire(Wait::Try);
+    let first = world.command(Operation::Acquire);
+    world.answer(0, &first, Said::Done);
+    world.answer(1, &first, Said::TokenTooLow(EPOCH));
+    world.now = at(TTL * 3 / 10);
+    world.set.handle_timeout(world.now);
+    world.command(Operation::Release);
+    world.command(Operation::Acquire);
+}
+
 #[test]
 fn without_fencing_there_is_no_token() {
     let mut world = World::new(1);
