@@ -692,7 +692,8 @@ impl Lease {
     /// confirmed that the lock is ours, so no other owner can have a quorum. A repair is no vote. The node votes again in the next
     /// renewal.
     ///
-    /// A node with the key of another owner gets a repair too, because a waiter releases its key after one round trip.
+    /// A node with the key of another owner gets a repair too. That owner is probably a waiter, whose key may be gone when the
+    /// repair arrives.
     fn repair(&mut self, cx: &mut Context, nodes: NodeSet) {
         // Repair stalled nodes too. A very slow node is stalled each time its answer arrives, so it would never get a repair.
         let nodes = nodes.intersection(cx.nodes.connected);
@@ -749,19 +750,19 @@ impl Lease {
             Ok(AcquireReply::HeldByOther(left)) => {
                 self.upkeep.missing.insert(node);
                 self.renew_early(cx);
-                if left.is_some_and(|it| it <= cx.config.max_ttl.as_duration()) {
-                    // A waiter may take this node again and again. So try often, and not at the same pace as the waiter.
-                    let pause = cx.random.up_to(self.wanted.as_duration() / 16);
-                    self.renew_by(cx.now + pause);
+                let lease = self.wanted.as_duration();
+                if left.is_some_and(|it| it.abs_diff(lease) <= lease / 8) {
+                    // The key is new, so a waiter may take this node again and again. Try often, and not at the waiter's pace.
+                    self.renew_by(cx.now + cx.random.up_to(lease / 16));
                 }
-                // we may still have some of several keys there, as the release will show
-                if !self.keys.are_several() {
+                // we may still have some of several keys there, or get the key by an acquire from a broken connection
+                if !self.keys.are_several() && !cx.nodes.may_execute_stale(node, self.window.from) {
                     self.may_hold.remove(node);
                 }
             }
             // the node may still lack our key, so `on_voter_back` must renew early
             Err(CommandError::ConnectionLost) => _ = self.confirmed.remove(node),
-            Ok(_) | Err(_) => {}
+            Ok(_) | Err(_) => _ = self.upkeep.missing.insert(node),
         }
         self.note_keys_end(cx);
         self.end_without_quorum(cx);

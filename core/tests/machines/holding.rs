@@ -430,6 +430,65 @@ fn a_node_with_the_key_of_another_owner_is_asked_again_until_it_is_repaired() {
     }
 }
 
+/// A lock on the nodes 1 and 2. The connection to node 0 has broken during the acquire, and its first renewal has found another owner
+/// there. Returns the lock, and the repair of that node.
+fn with_pending_repair(can_kill: bool) -> (World, LockId, Command) {
+    let mut world = World::new(3);
+    let lock = world.acquire(Wait::Try);
+    let command = world.command(Operation::Acquire);
+    world.answer(1, &command, Said::Done);
+    world.answer(2, &command, Said::Done);
+    world.answer(0, &command, Said::ConnectionLost);
+    world.down(0);
+    run_to(&mut world, 200);
+    let facts = ServerInfo {
+        can_kill,
+        ..ServerInfo::default()
+    };
+    world.ready_with(0, facts);
+    world.set.handle_timeout(world.now);
+    let renewal = world.command(Operation::Extend);
+    for (index, said) in [held(TTL), Said::Done, Said::Done].into_iter().enumerate() {
+        world.answer(index, &renewal, said);
+    }
+    let repair = world.command(Operation::Repair);
+    (world, lock, repair)
+}
+
+/// A waiter sets a new key each time that it asks. An older key belongs to a crashed client, and a longer one is the mark of a job.
+#[test]
+fn only_a_young_key_makes_a_holder_repair_a_node_more_often() {
+    for (left, is_soon) in [(TTL, true), (TTL * 8 / 10, false), (TTL * 3_600, false)] {
+        let (mut world, _, repair) = with_pending_repair(true);
+        world.answer(0, &repair, held(left));
+        let next = world.set.poll_timeout().unwrap();
+        assert_eq!(next <= world.now + millis(TTL / 16), is_soon, "{left}");
+    }
+}
+
+/// Without `CLIENT KILL`, the acquire on the broken connection may still set our key.
+#[test]
+fn a_node_that_refuses_a_repair_gets_the_release_if_an_old_acquire_may_still_arrive() {
+    for (can_kill, released_on) in [(true, nodes(&[1, 2])), (false, nodes(&[0, 1, 2]))] {
+        let (mut world, lock, repair) = with_pending_repair(can_kill);
+        world.answer(0, &repair, held(TTL));
+        world.set.release(world.now, lock).unwrap();
+        assert_eq!(world.command(Operation::Release).to, released_on);
+    }
+}
+
+#[test]
+fn a_node_whose_repair_has_failed_still_counts_as_lacking_the_key() {
+    let (mut world, _, repair) = with_pending_repair(true);
+    world.answer(0, &repair, failed("OOM"));
+    world.down(0);
+    run_to(&mut world, 700);
+    let renewal = world.command(Operation::Extend);
+    world.answer(1, &renewal, Said::Missing);
+    let mut events = core::iter::from_fn(|| world.poll_event());
+    assert!(events.any(|it| matches!(it, Event::Lost(_))));
+}
+
 #[test]
 fn a_node_that_comes_after_the_grant_gets_the_key_at_once() {
     let mut world = World::unconnected(&config(3));
