@@ -584,8 +584,8 @@ pub(crate) struct RunArgs {
 
     /// Try once, like --wait 0.
     ///
-    /// The try takes at most half of --ttl, including the time to connect. So --ttl must be about ten round trips to the nodes, and
-    /// more with TLS.
+    /// The try takes at most half of --ttl, including the time to connect. So --ttl must be at least ten round trips to the nodes,
+    /// and more with TLS.
     #[arg(long = "nonblock", short = 'n', conflicts_with = "wait")]
     pub(crate) once: bool,
 

@@ -5,7 +5,7 @@
 //!
 //! A frozen node also makes rounds time out, and that must not change the order. So one late answer only marks the node as slow.
 //! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when a
-//! quorum answers in time.
+//! quorum answers in time. A node that waits for missing replicas is late for all clients, so its answers do not count.
 
 use super::context::Context;
 use super::round::Round;
