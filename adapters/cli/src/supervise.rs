@@ -189,14 +189,10 @@ impl Supervisor {
                     self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
                     lost = Some(part);
                 }
-                () = tokio::time::sleep(rule.refresh(told.terminate.since(Moment::now()))), if lost.is_none() => {}
-            }
-            if lost.is_none()
-                && let Some(deadline) = deadline(guard, rule)
-                && differ(deadline, told)
-            {
-                self.keeper.tell(&ToKeeper::Deadline(deadline)).await;
-                told = deadline;
+                deadline = next_deadline(guard, rule, told), if lost.is_none() => {
+                    self.keeper.tell(&ToKeeper::Deadline(deadline)).await;
+                    told = deadline;
+                }
             }
         }
     }
@@ -295,6 +291,16 @@ fn deadline(guard: &MultiGuard, rule: DeadlineRule) -> Option<Deadline> {
     (!left.is_zero()).then(|| rule.held(now.after(left)))
 }
 
+/// Waits until a renewal has moved the deadline that the keeper was `told`, and returns the new one.
+async fn next_deadline(guard: &MultiGuard, rule: DeadlineRule, told: Deadline) -> Deadline {
+    loop {
+        if let Some(deadline) = deadline(guard, rule).filter(|it| differ(*it, told)) {
+            return deadline;
+        }
+        tokio::time::sleep(rule.refresh(told.terminate.since(Moment::now()))).await;
+    }
+}
+
 /// Whether the lease was renewed between two deadlines. Smaller differences arise because two clocks are read one after the
 /// other.
 fn differ(one: Deadline, other: Deadline) -> bool {
@@ -302,7 +308,8 @@ fn differ(one: Deadline, other: Deadline) -> bool {
     apart > Duration::from_millis(1)
 }
 
-/// Waits for signals, and returns each of them once. This future may be dropped and called again.
+/// Waits for signals, and returns each of them once. This future may be dropped and called again, but then its pause
+/// starts again.
 async fn next_signals(came: &UnixStream, signals: &mut Signals) -> Vec<Signal> {
     if came.readable().await.is_ok() {
         tokio::time::sleep(SPREAD).await;

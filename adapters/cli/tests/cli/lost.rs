@@ -292,6 +292,25 @@ fn a_renewal_just_before_the_deadline_saves_the_command() {
     assert_eq!(outcome.code(), 5, "{}", outcome.stderr);
 }
 
+/// After `SIGTERM`, `quorlock` looks for a renewal very often. That must not hold up signals.
+#[test]
+fn signals_reach_a_command_while_its_lease_ends() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let marks = Marks::new();
+    let script = format!("trap 'echo >> got' USR1; {STUBBORN}");
+    let (running, _) = start(&fleet, &marks, "5s", "5s", &script);
+    fleet[0].pause();
+    marks.wait_for("told");
+    // `SIGKILL` comes a second after `SIGTERM`
+    for count in 1..=5 {
+        running.signal(Signal::USR1);
+        let has_got = || marks.wait_for("got").len() == count;
+        wait_until("the signal", || has_got().then_some(()));
+    }
+    assert_eq!(running.finish().code(), 74);
+}
+
 #[test]
 fn a_minority_that_stops_is_no_loss() {
     let _turn = turn::take();
