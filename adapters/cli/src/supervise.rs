@@ -12,6 +12,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Instant;
 
+use futures_util::FutureExt;
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{Keys, Lost, LostCause};
 use rustix::fs::{FileType, fstat};
@@ -328,8 +329,8 @@ fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> 
     let ago = Moment::now().since(ended.at);
     let now = Instant::now();
     let dead_at = now.checked_sub(ago).unwrap_or(now);
-    let until = guard.valid_until();
-    let is_lost = dead_at >= until || now < until && !guard.is_held();
+    // `follow` may not have seen the loss yet
+    let lost = lost.or_else(|| guard.lost().now_or_never());
     let suspended = ended.ending == Some(Ending::Suspended);
     let by_deadline = suspended || ended.ending == Some(Ending::Deadline);
     let in_time = |part: &Part<Lost>| {
@@ -337,7 +338,7 @@ fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> 
     };
     let (keys, cause, valid_until) = match lost.filter(|part| !in_time(part)) {
         Some(Part { keys, told, .. }) => (keys, Some(told.cause), told.valid_until),
-        None if by_deadline || is_lost => {
+        None if by_deadline || dead_at >= guard.valid_until() => {
             let ends_first = guard.parts().iter().min_by_key(|part| part.remaining())?;
             (ends_first.keys().clone(), None, ends_first.valid_until())
         }

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::thread;
+use std::time::UNIX_EPOCH;
 
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::{make_pipe, turn};
@@ -590,6 +591,27 @@ fn a_command_that_has_ended_in_time_is_no_loss() {
     wait_until("the end of the lease", || {
         (pttl(&fleet[0], "key") < 0).then_some(())
     });
+    running.signal(Signal::CONT);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
+}
+
+/// The client reports the end of validity 10 ms early. `quorlock` continues in that time.
+#[test]
+fn a_command_that_has_ended_in_time_is_no_loss_just_before_the_end_of_validity() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let marks = Marks::new();
+    let script = "echo $QUORLOCK_VALID_UNTIL_MS > until; echo $$ > part; mv part pid; \
+        while [ ! -e done ]; do sleep 0.02; done; exit 7";
+    let running = run_script(&fleet, &marks, &["--ttl", "2s"], script);
+    let pid = marks.pid("pid");
+    running.signal(Signal::STOP);
+    fs::write(marks.path("done"), "").unwrap();
+    wait_for_death(pid);
+    let until: u64 = marks.wait_for("until").trim().parse().unwrap();
+    let now = UNIX_EPOCH.elapsed().unwrap();
+    thread::sleep(Duration::from_millis(until - 7).saturating_sub(now));
     running.signal(Signal::CONT);
     let outcome = running.finish();
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
