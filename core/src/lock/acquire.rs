@@ -519,12 +519,14 @@ impl Acquisition {
         let is_current = attempt == self.attempt;
         let latest = self.latest_round().copied();
         let rank = self.waiter_id().map(WaiterId::rank);
-        let waits_for_replicas = self.history().missing_replicas(cx, node).is_some();
-        let late_answers = &mut self.history_mut().late_answers;
+        let history = self.history_mut();
         let new_rank = match latest.filter(|it| is_current && cx.now < it.ends) {
-            Some(round) => late_answers.on_timely_answer(node, &round),
-            None if waits_for_replicas => return late_answers.ignore(attempt),
-            None => late_answers.on_late_answer(cx, node, attempt, rank),
+            Some(round) => history.late_answers.on_timely_answer(node, &round),
+            None if history.missing_replicas(cx, node).is_some() => {
+                history.late_answers.ignore(attempt);
+                None
+            }
+            None => history.late_answers.on_late_answer(cx, node, attempt, rank),
         };
         if let Some(rank) = new_rank {
             self.queue_again(cx, rank);
@@ -810,17 +812,18 @@ impl Acquisition {
         // too, no client would get the lock.
         let must_go_on =
             wait == Wait::Try && adoption.is_none() && round.has_lost_tie_break_by_token();
-        let retry_ends = self.end_of_retry(cx, &round);
         let history = self.history_mut();
         if history.prepare_immediate_retry(cx, &round) || must_go_on {
             history.immediate_retries += 1;
-            let may_retry = history.immediate_retries <= MOST_IMMEDIATE_RETRIES;
-            if let Some(ends) = retry_ends.filter(|_| may_retry) {
+            if history.immediate_retries <= MOST_IMMEDIATE_RETRIES
+                && let Some(ends) = self.end_of_retry(cx, &round)
+            {
                 // the lock may be free, so the new round follows as soon as the nodes have capacity
-                history.note_round(cx, round);
+                self.history_mut().note_round(cx, round);
                 return self.ask_nodes_until(cx, ends);
             }
         }
+        let history = self.history_mut();
         if !postpones_retry {
             history.immediate_retries = 0;
         }
