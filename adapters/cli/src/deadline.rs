@@ -117,11 +117,9 @@ impl DeadlineRule {
         }
     }
 
-    /// How long to wait before the next check for a renewal, so that the deadline moves in time. `left` is the time until the
-    /// next signal. The pause shrinks with it.
-    pub(crate) fn refresh(self, left: Duration) -> Duration {
-        let longest = (self.ttl / 20).min(Duration::from_millis(250));
-        (left / 8).max(Duration::from_millis(2)).min(longest)
+    /// How often to check for a renewal, so that the deadline moves in time.
+    pub(crate) fn refresh(self) -> Duration {
+        (self.ttl / 20).min(Duration::from_millis(250))
     }
 
     fn margin(self) -> Duration {

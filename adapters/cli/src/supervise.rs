@@ -272,7 +272,7 @@ async fn kill_if_late(
         if left.is_zero() {
             break;
         }
-        tokio::time::sleep(left.min(rule.refresh(left))).await;
+        tokio::time::sleep(left.min(rule.refresh())).await;
     }
     // If this process was stopped, timers fire before the event loop has seen that the keeper has reported.
     tokio::task::yield_now().await;
@@ -298,7 +298,10 @@ async fn next_deadline(guard: &MultiGuard, rule: DeadlineRule, told: Deadline) -
         if let Some(deadline) = deadline(guard, rule).filter(|it| differ(*it, told)) {
             return deadline;
         }
-        tokio::time::sleep(rule.refresh(told.terminate.since(Moment::now()))).await;
+        // the pauses shrink as `SIGTERM` comes near, so that a late renewal still reaches the keeper
+        let left = told.terminate.since(Moment::now());
+        let pause = (left / 8).max(Duration::from_millis(2));
+        tokio::time::sleep(pause.min(rule.refresh())).await;
     }
 }
 
