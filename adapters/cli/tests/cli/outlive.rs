@@ -577,28 +577,8 @@ fn a_quorlock_that_was_stopped_for_a_moment_goes_on() {
     assert!(!marks.path("told").exists());
 }
 
-#[test]
-fn a_command_that_has_ended_in_time_is_no_loss() {
-    let _turn = turn::take();
-    let fleet = Fleet::start(1);
-    let marks = Marks::new();
-    let script = "echo $$ > part; mv part pid; while [ ! -e done ]; do sleep 0.02; done; exit 7";
-    let running = run_script(&fleet, &marks, &["--ttl", "2s"], script);
-    let pid = marks.pid("pid");
-    running.signal(Signal::STOP);
-    fs::write(marks.path("done"), "").unwrap();
-    wait_for_death(pid);
-    wait_until("the end of the lease", || {
-        (pttl(&fleet[0], "key") < 0).then_some(())
-    });
-    running.signal(Signal::CONT);
-    let outcome = running.finish();
-    assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
-}
-
-/// The client reports the end of validity 10 ms early. `quorlock` continues in that time.
-#[test]
-fn a_command_that_has_ended_in_time_is_no_loss_just_before_the_end_of_validity() {
+/// The command ends while `quorlock` is stopped. `quorlock` continues when `wait` returns, and must end with the command's status.
+fn check_late_continuation(wait: impl FnOnce(&Fleet, &Marks)) {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let marks = Marks::new();
@@ -609,12 +589,29 @@ fn a_command_that_has_ended_in_time_is_no_loss_just_before_the_end_of_validity()
     running.signal(Signal::STOP);
     fs::write(marks.path("done"), "").unwrap();
     wait_for_death(pid);
-    let until: u64 = marks.wait_for("until").trim().parse().unwrap();
-    let now = UNIX_EPOCH.elapsed().unwrap();
-    thread::sleep(Duration::from_millis(until - 7).saturating_sub(now));
+    wait(&fleet, &marks);
     running.signal(Signal::CONT);
     let outcome = running.finish();
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
+}
+
+#[test]
+fn a_command_that_has_ended_in_time_is_no_loss() {
+    check_late_continuation(|fleet, _| {
+        wait_until("the end of the lease", || {
+            (pttl(&fleet[0], "key") < 0).then_some(())
+        });
+    });
+}
+
+/// The client reports the end of validity 10 ms early. `quorlock` continues in that time.
+#[test]
+fn a_command_that_has_ended_in_time_is_no_loss_just_before_the_end_of_validity() {
+    check_late_continuation(|_, marks| {
+        let until: u64 = marks.wait_for("until").trim().parse().unwrap();
+        let now = UNIX_EPOCH.elapsed().unwrap();
+        thread::sleep(Duration::from_millis(until - 7).saturating_sub(now));
+    });
 }
 
 /// `quorlock` continues between its last deadline for the keeper and the end of validity, and must not enforce that deadline.
