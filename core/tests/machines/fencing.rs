@@ -68,6 +68,18 @@ fn a_tenure_has_the_token_that_its_round_proposed() {
     );
 }
 
+#[test]
+fn a_round_with_a_low_token_is_not_repeated_at_the_deadline() {
+    let mut world = world(&[0]);
+    world.acquire(Wait::Until(at(100)));
+    let command = world.command(Operation::Acquire);
+    world.now = at(100);
+    let counter = command.token.unwrap().get();
+    world.answer(0, &command, Said::TokenTooLow(counter));
+    failure(world.event());
+    world.no_command();
+}
+
 /// A single try may take half of the lease.
 #[test]
 fn a_round_with_a_low_token_is_repeated_only_if_there_is_time_for_the_answer() {

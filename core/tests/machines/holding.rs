@@ -399,11 +399,16 @@ fn a_node_that_lacked_the_script_after_the_grant_gets_the_key_soon() {
     }
 }
 
-/// The node refuses after the grant, and the other key has no end. The pauses between the renewals double.
+/// The node refuses after the grant, and the other key is old or has no end. The pauses between the renewals double.
 #[test]
 fn a_node_with_the_key_of_another_owner_is_asked_again_until_it_is_repaired() {
-    let taken = Said::HeldByOther(None);
-    for order in [[0, 1, 2], [1, 2, 0]] {
+    // the key, and the answer to the last renewal
+    let cases = [
+        (held(TTL), Said::Missing),
+        (Said::HeldByOther(None), Said::HeldByOther(None)),
+    ];
+    let orders = [[0, 1, 2], [1, 2, 0]];
+    for ((taken, last), order) in cases.iter().flat_map(|it| orders.map(|order| (it, order))) {
         let mut world = World::new(3);
         let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
         world.set.acquire(world.now, request).unwrap();
@@ -416,13 +421,17 @@ fn a_node_with_the_key_of_another_owner_is_asked_again_until_it_is_repaired() {
             world.run_to(5_000);
             assert_eq!(world.now, at(due));
             let renewal = world.command(Operation::Extend);
+            let (renewed, repaired) = if due < 2_000 {
+                (taken, taken)
+            } else {
+                (last, &Said::Done)
+            };
             for index in order {
-                let said = if index == 0 { &taken } else { &Said::Done };
+                let said = if index == 0 { renewed } else { &Said::Done };
                 world.answer(index, &renewal, said.clone());
             }
             let repair = world.command(Operation::Repair);
-            let said = if due < 2_000 { &taken } else { &Said::Done };
-            world.answer(0, &repair, said.clone());
+            world.answer(0, &repair, repaired.clone());
         }
         world.event();
         world.run_to(5_300);
