@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
-use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Ticket};
+use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Refusal, Ticket, Timing};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
@@ -410,9 +410,24 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
                  set back. See `quorlock status`"
             )
         }
+        (AcquireError::Unreachable { refusal }, _) if is_cut_short(refusal, args) => format!(
+            "{error}. A single try may take only half of the lease, including the time to connect. If the nodes are far \
+             away, raise --ttl, or use --wait"
+        ),
         _ => error.to_string(),
     };
     Failed::new(exit, error)
+}
+
+/// Whether a short `--ttl` has ended a single try while nodes could still have answered.
+fn is_cut_short(refusal: &Refusal, args: &RunArgs) -> bool {
+    let limit = args.ttl() / 2;
+    let mut problems = refusal.problems.iter();
+    args.wait().is_zero()
+        && args.ticket.is_none()
+        && limit < Timing::DEFAULT.round_timeout
+        && limit <= refusal.waited
+        && problems.any(|(_, it)| matches!(it, Problem::Connecting | Problem::Silent))
 }
 
 /// The changes to the environment of the command. A variable without a value is removed, because it may contain or name

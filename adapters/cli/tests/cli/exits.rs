@@ -1,9 +1,11 @@
 //! The exit status for each way to end.
 
+use core::time::Duration;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 
 use quorlock_tests::connection::Connection;
+use quorlock_tests::proxy::{Door, Link, Proxy};
 use quorlock_tests::servers::{Fleet, Options};
 use quorlock_tests::{ports, turn};
 use rustix::process::Signal;
@@ -363,4 +365,25 @@ fn the_default_lease_is_not_longer_than_max_ttl() {
         &["--embedded", "1", "--max-ttl", "5s", "key", "true"],
     ));
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
+}
+
+/// The nodes work, so "no answer" alone would send the user to the wrong place.
+#[test]
+fn a_single_try_with_a_lease_too_short_for_distant_nodes_says_what_helps() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let distant = Proxy::start(fleet[0].address());
+    distant.switch_both(Link::Delay(Duration::from_millis(100)));
+    let try_once = |url, ttl| outcome(run_on(&[url], &["-n", "--ttl", ttl, "key", "true"]));
+    let advice = "raise --ttl, or use --wait";
+    let short = try_once(distant.url(), "500ms");
+    assert_eq!(short.code(), 69, "{}", short.stderr);
+    assert!(short.stderr.contains(advice), "{}", short.stderr);
+    let long = try_once(distant.url(), "10s");
+    assert_eq!(long.code(), 0, "{}", long.stderr);
+    // a longer lease does not help if the node refuses the connection
+    distant.switch_door(Door::Reset);
+    let down = try_once(distant.url(), "500ms");
+    assert_eq!(down.code(), 69, "{}", down.stderr);
+    assert!(!down.stderr.contains(advice), "{}", down.stderr);
 }
