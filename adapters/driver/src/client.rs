@@ -144,8 +144,11 @@ impl Client {
     /// node.
     ///
     /// If a key is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the holder.
-    /// That also undoes a repair by the former holder. In two cases, this may delete or keep the wrong key. The commands of another
-    /// client take longer than 200 ms. Or another client gets the lock while this reads the nodes, and some of them do not answer.
+    /// That also undoes a repair by the former holder. But it leaves a lease that had no quorum and blocks no client, because its
+    /// owner may be a distant client that is just getting the lock.
+    ///
+    /// In two cases, this may delete or keep the wrong key. The commands of another client take longer than 200 ms, and its keys block
+    /// the lock or repair it. Or another client gets the lock while this reads the nodes, and some of them do not answer.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
@@ -191,9 +194,29 @@ impl Client {
         }
         self.wait_while(IN_TRANSIT, |_| true).await;
         let status = self.inspect(&key).await?;
-        owners.retain(|it| !(may_be_new(*it) && may_hold(&status, *it)));
+        let needs_removal = self.has_harmful_keys(&status);
+        owners.retain(|it| !may_be_new(*it) || needs_removal && !may_hold(&status, *it));
         owners.into_iter().try_for_each(remove)?;
         self.inspect(&key).await
+    }
+
+    /// Whether the keys of a lock keep all clients from getting it, or one of them lasts longer than any lease.
+    fn has_harmful_keys(&self, status: &LockStatus) -> bool {
+        let (nodes, max_ttl) = (self.nodes(), self.handle.state.config.max_ttl.as_duration());
+        let mut free = 0;
+        for (name, stored) in &status.nodes {
+            let Ok(stored) = stored else { continue };
+            if stored.owner.is_none() {
+                free += usize::from(
+                    nodes
+                        .iter()
+                        .any(|it| it.name == *name && it.problem.is_none()),
+                );
+            } else if stored.left.is_none_or(|left| left > max_ttl) {
+                return true;
+            }
+        }
+        free < self.votes_needed() && !matches!(status.holder, Holder::Held { .. })
     }
 
     /// Counters of what this client has done. A web service can send them to Prometheus as text:

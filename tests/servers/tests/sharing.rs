@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Instant, SystemTime};
 
 use futures_lite::future::block_on;
-use quorlock_core::{ClientId, CommandError, Owner, StoredLock};
+use quorlock_core::{ClientId, CommandError, Owner, StoredLock, Ttl};
 use quorlock_driver::{
     AcquireError, Client, Guard, Holder, Job, JobRun, JobTurn, LockStatus, Replication, Ticket,
 };
@@ -361,6 +361,24 @@ fn unlock_deletes_a_key_that_is_left_on_one_node() {
     let fleet = Fleet::start(3);
     assert!(put_key(&fleet[0]));
     block_on(client(&fleet).unlock("job")).unwrap();
+    assert!(keys(&fleet[0]).is_empty());
+}
+
+/// A distant client may have its key on one node for seconds before it gets a quorum. If `unlock` deleted that key, the client
+/// would still count the vote, and a second client could get the lock too.
+#[test]
+fn unlock_keeps_a_lease_that_blocks_no_client() {
+    let fleet = Fleet::start(3);
+    assert!(put_key(&fleet[0]));
+    Connection::to(&fleet[0]).call(&["PEXPIRE", "job", "9000"]);
+    let status = block_on(client(&fleet).unlock("job")).unwrap();
+    assert_eq!(status.holder, Holder::Free);
+    assert!(!keys(&fleet[0]).is_empty());
+
+    // new servers are in quarantine, so now the lock is not free for a client
+    let builder = quorlock_tokio::builder().nodes(fleet.urls()).unwrap();
+    let operator = builder.max_ttl(Ttl::MAX).build().unwrap();
+    block_on(operator.unlock("job")).unwrap();
     assert!(keys(&fleet[0]).is_empty());
 }
 
