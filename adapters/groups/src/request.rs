@@ -52,8 +52,8 @@ where
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
 /// others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
-/// refusals. It also doubles whenever a single try gets no answer in time. The first try has one second. No try gets more than
-/// half of the time that is left.
+/// refusals. It starts longer if the nodes are far away, and doubles whenever a single try gets no answer in time. The first try
+/// has one second. No try gets more than half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest
@@ -109,8 +109,11 @@ impl MultiRequest {
         self.each(|part| part.auto_extend(auto_extend))
     }
 
-    /// Asks for each part at most once: for one part first, and then for all others. That takes two round trips. All clients
-    /// begin with the same part. So if several of them try the same free keys at the same time, one usually gets them all.
+    /// Tries one part first, and then all others. That takes two round trips. All clients begin with the same part. So if
+    /// several of them try the same free keys at the same time, one usually gets them all.
+    ///
+    /// If one of the other parts has no answer after a second, the client releases the rest, so that frozen nodes do not block
+    /// the keys of other nodes. If that part is granted later, the client tries the rest again.
     ///
     /// # Errors
     /// The error of the first part that is refused; see [`AcquireError`].
