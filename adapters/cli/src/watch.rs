@@ -5,10 +5,12 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::time::{Instant, SystemTime};
 
+use bytes::Bytes;
 use humantime::format_rfc3339_seconds;
-use quorlock_tokio::Fencing;
+use quorlock_tokio::{Client, Fencing, LockStatus};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::tcgetwinsize;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::sleep;
 
 use crate::args::LockArgs;
@@ -23,9 +25,12 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The longest wait for the name of a holder, whatever `--wait` says.
 const NAME_LIMIT: Duration = Duration::from_secs(2);
 
-/// `watch` misses changes while it waits for the name of a holder. So if no node has answered, it stops asking for names for a
+/// The output waits for the name of a holder. So if no node has answered, it stops asking for names for a
 /// while. That pause is the time of the wait, multiplied by this number. At most one second of the wait counts.
 const NAME_BACKOFF: u32 = 8;
+
+/// How many states of the lock may wait for the output. That is enough for [`NAME_LIMIT`].
+const BACKLOG: usize = 16;
 
 /// The assumed width of a terminal that does not report one.
 const COLUMNS: u16 = 80;
@@ -33,60 +38,107 @@ const COLUMNS: u16 = 80;
 /// Moves to the start of the line and clears it.
 const CLEAR: &str = "\r\x1b[K";
 
+/// The state of the lock at one time.
+struct Reading {
+    status: LockStatus,
+    at: SystemTime,
+    /// The same time as a Unix time in milliseconds.
+    at_ms: u64,
+}
+
+/// What `watch` has printed last.
+#[derive(Default)]
+struct Printed {
+    /// The state without the name of the holder: two clients may have the same name, and a name may be found late.
+    state: String,
+    /// When that state began.
+    since: String,
+    line: String,
+}
+
 /// Prints the holder of the lock, until it is interrupted or stdout is closed.
 pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
-    let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
+    let observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
     observer.connect_all(&args.ask, &group).await?;
-    let mut out = io::stdout();
-    let is_live = out.is_terminal() && !args.ask.json;
-    let (mut former, mut since, mut line) = (String::new(), String::new(), String::new());
-    let mut ask_at = Instant::now();
+    let (client, (sender, receiver)) = (observer.client.clone(), channel(BACKLOG));
+    // The reads go on while the output waits for the name of a holder. Otherwise they would miss the next holders.
+    tokio::select! {
+        failed = read(&client, &args.key, &sender) => Err(failed),
+        ended = print(args, observer, receiver) => ended,
+    }
+}
+
+/// Reads the lock again and again.
+async fn read(client: &Client, key: &Bytes, readings: &Sender<Reading>) -> Failed {
     loop {
         let began = Instant::now();
-        let status = observer.client.inspect(&args.key).await;
-        let status = status.map_err(Failed::usage)?;
-        let (now, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
-        let asked = Instant::now();
-        if ask_at <= asked && !observer.find_holders([&status], NAME_LIMIT).await {
+        let status = match client.inspect(key).await {
+            Ok(status) => status,
+            Err(error) => return Failed::usage(error),
+        };
+        let (at, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
+        // this fails only after `print` has ended
+        let _ = readings.send(Reading { status, at, at_ms }).await;
+        sleep(PERIOD.saturating_sub(began.elapsed())).await;
+    }
+}
+
+/// Finds the names of the holders, and prints the changes.
+async fn print(
+    args: &LockArgs,
+    mut observer: Observer,
+    mut receiver: Receiver<Reading>,
+) -> Result<Exit, Failed> {
+    let (mut out, mut printed, mut readings) = (io::stdout(), Printed::default(), Vec::new());
+    let mut ask_at = Instant::now();
+    while !is_closed(&out) && receiver.recv_many(&mut readings, BACKLOG).await > 0 {
+        let (asked, locks) = (Instant::now(), readings.iter().map(|it| &it.status));
+        if ask_at <= asked && !observer.find_holders(locks, NAME_LIMIT).await {
             ask_at = Instant::now() + asked.elapsed().min(Duration::from_secs(1)) * NAME_BACKOFF;
         }
-        let lock = observer.holding(&status);
+        for reading in readings.drain(..) {
+            let text = printed.next(args, &reading, observer.holding(&reading.status));
+            written(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
+        }
+    }
+    Ok(Exit::SUCCESS)
+}
+
+impl Printed {
+    /// The text to print for a reading, which `lock` describes.
+    fn next(&mut self, args: &LockArgs, reading: &Reading, lock: Holding) -> String {
+        let is_live = io::stdout().is_terminal() && !args.ask.json;
         let mut text = String::new();
-        // without the name: two clients may have the same one, and a name may be found late
-        let seen = Holding::new(&status.holder, None).state;
-        let is_new = seen != former;
-        former = seen;
+        let state = Holding::new(&reading.status.holder, None).state;
+        let is_new = state != self.state;
+        self.state = state;
         if is_new {
-            if is_live && !line.is_empty() {
+            if is_live && !self.line.is_empty() {
                 // keeps the previous state as a line of its own, without the remaining time
-                text = format!("{CLEAR}{line}\n");
+                text = format!("{CLEAR}{}\n", self.line);
             }
-            since = format_rfc3339_seconds(now).to_string();
-            if let Some(error) = why_unknown(&status) {
+            self.since = format_rfc3339_seconds(reading.at).to_string();
+            if let Some(error) = why_unknown(&reading.status) {
                 // a line of its own, because a terminal may be too narrow for both
-                text.push_str(&(printable(&format!("{since} {error}")) + "\n"));
+                text.push_str(&(printable(&format!("{} {error}", self.since)) + "\n"));
             }
         }
-        line = printable(&format!("{since} {}", lock.state));
+        self.line = printable(&format!("{} {}", self.since, lock.state));
         if is_live {
-            let columns = tcgetwinsize(&out).map_or(0, |size| size.ws_col);
+            let columns = tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_col);
             let columns = if columns == 0 { COLUMNS } else { columns };
-            let shown = format!("{line}{}", lock.rest);
+            let shown = format!("{}{}", self.line, lock.rest);
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
-            let fields = Fields::of("at_ms", at_ms).and(lock.line(&args.key).fields);
+            let fields = Fields::of("at_ms", reading.at_ms).and(lock.line(&args.key).fields);
             text = format!("{fields}\n");
         } else if is_new {
-            text.extend([&line, "\n"]);
+            text.extend([&self.line, "\n"]);
         }
-        written(out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;
-        if is_closed(&out) {
-            return Ok(Exit::SUCCESS);
-        }
-        sleep(PERIOD.saturating_sub(began.elapsed())).await;
+        text
     }
 }
 
