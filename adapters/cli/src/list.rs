@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use quorlock_resp::{Items, Value};
 use quorlock_tokio::{Fencing, Holder, LockStatus, Owner, Problem, Warning};
@@ -35,20 +36,9 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         for group in groups {
             let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
             observer.connect_all(&args.ask, &group).await?;
-            let pattern = args.pattern.as_bytes();
-            let is_cluster = observer.client.is_cluster();
-            let answers =
-                observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
+            let scanning = scan(&observer, args.pattern.as_bytes());
             // a seed that is cut off may have given the client an old map of slots
-            let (answers, seeds) = join(answers, observer.seeds_cut_off()).await;
-            // several nodes have the same lock
-            let (mut keys, mut unread) = (BTreeSet::new(), BTreeMap::new());
-            for (node, answer) in answers {
-                match answer {
-                    Ok(found) => keys.extend(found),
-                    Err(error) => _ = unread.insert(node, error.to_string()),
-                }
-            }
+            let ((keys, mut unread), seeds) = join(scanning, observer.seeds_cut_off()).await;
             unread.extend(seeds.into_iter().map(|it| (it, CLUSTER_DOWN.to_owned())));
             // each lock is on a quorum, so the list can miss one only if a whole quorum fails
             let client = &observer.client;
@@ -116,6 +106,31 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         }
         Ok((lines(found), exit))
     })
+}
+
+/// Returns the keys of all locks that match the `pattern`, and the errors of the nodes by their names. It does not wait for nodes
+/// that it does not need.
+async fn scan(observer: &Observer, pattern: &[u8]) -> (BTreeSet<Bytes>, BTreeMap<String, String>) {
+    let is_cluster = observer.client.is_cluster();
+    let mut answers = observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
+    // the first number of nodes shows each held lock, and the second each blocked one
+    let mut missing = observer
+        .nodes_to_meet_quorum()
+        .max(observer.client.votes_needed());
+    let (mut keys, mut errors) = (BTreeSet::new(), BTreeMap::new());
+    while missing > 0
+        && let Some((node, answer)) = answers.next().await
+    {
+        match answer {
+            Ok(found) => {
+                keys.extend(found);
+                let has_all = node.problem.is_none() && node.warning != Some(Warning::InCluster);
+                missing -= usize::from(has_all);
+            }
+            Err(error) => _ = errors.insert(node.name, error.to_string()),
+        }
+    }
+    (keys, errors)
 }
 
 /// Shards may share servers, and then each of them finds the same key. If a shard has only some of the servers of another shard,

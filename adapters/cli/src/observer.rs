@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{FutureExt, TryFutureExt, join, join_all, ready};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use quorlock_resp::Value;
 use quorlock_tokio::{
     Address, Client, Fencing, Holder, Keys, LockStatus, NodeStatus, NodeUrl, Owner, Problem,
@@ -218,13 +218,10 @@ impl Observer {
         // Forget the other clients, or `watch` would collect names without end. The answers below bring back those that are still
         // connected.
         self.names.retain(|id, _| ids.contains(id));
-        let nodes = self.client.nodes();
-        let ask = |node| within(limit, self.connect(node).and_then(clients));
-        let answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
-        // a holder is connected to a quorum, so one of this many nodes knows it
-        let enough = nodes.len().saturating_sub(self.client.votes_needed()) + 1;
-        let answers = answers.filter_map(|answer| ready(answer.ok()));
-        let answers: Vec<_> = answers.take(enough).collect().await;
+        let answers = self.ask_all(limit, clients);
+        let answers = answers.filter_map(|(_, answer)| ready(answer.ok()));
+        // a holder is connected to a quorum
+        let answers: Vec<_> = answers.take(self.nodes_to_meet_quorum()).collect().await;
         if answers.is_empty() {
             return false;
         }
@@ -237,18 +234,25 @@ impl Observer {
         true
     }
 
-    /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results by the names of the
-    /// nodes. The `limit` applies to each node, so that a slow one does not hide the answers of the others.
-    pub(crate) async fn ask_all<T, F: Future<Output = io::Result<T>>>(
+    /// Among any this many nodes, at least one belongs to each quorum.
+    pub(crate) fn nodes_to_meet_quorum(&self) -> usize {
+        let nodes = self.client.nodes().len();
+        nodes.saturating_sub(self.client.votes_needed()) + 1
+    }
+
+    /// Calls `ask` for all nodes at the same time, each with a new connection. Returns the results in the order in which they
+    /// come. The `limit` applies to each node, so that a slow one does not hide the answers of the others.
+    pub(crate) fn ask_all<T, F: Future<Output = io::Result<T>>>(
         &self,
         limit: Duration,
-        ask: impl Fn(AdminConnection) -> F,
-    ) -> Vec<(String, io::Result<T>)> {
-        let ask_node = async |node: NodeStatus| {
-            let answer = within(limit, self.connect(&node).and_then(&ask)).await;
-            (node.name, answer)
+        ask: impl Fn(AdminConnection) -> F + Copy,
+    ) -> impl Stream<Item = (NodeStatus, io::Result<T>)> {
+        let ask_node = move |node: NodeStatus| async move {
+            let answer = within(limit, self.connect(&node).and_then(ask)).await;
+            (node, answer)
         };
-        join_all(self.client.nodes().into_iter().map(ask_node)).await
+        let nodes = self.client.nodes().into_iter();
+        nodes.map(ask_node).collect::<FuturesUnordered<_>>()
     }
 
     /// The names of the seeds that are cut off from their cluster, among those that the client does not use as nodes.

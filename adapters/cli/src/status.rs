@@ -1,9 +1,11 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
 use core::time::Duration;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::io;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join;
 use quorlock_core::server::COUNTERS;
 use quorlock_resp::Value;
@@ -13,7 +15,7 @@ use quorlock_tokio::{
 use tokio::time::{Instant, timeout};
 
 use crate::args::AskArgs;
-use crate::client::block_on;
+use crate::client::{AdminConnection, block_on};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{CLUSTER_DOWN, Holding, Observer, SentinelAnswer};
@@ -93,7 +95,12 @@ async fn ask_nodes(
         .iter()
         .any(|it| it.problem.is_none() && !before.contains(it))
     {
-        refusals.extend(probe().await);
+        for (name, answer) in probe().await {
+            // there may be no time left for the second probe
+            if answer.is_ok() {
+                refusals.insert(name, answer);
+            }
+        }
     }
     let votes_needed = if client.is_cluster() && lock.is_none() {
         // all primaries must vote, and the client must know one for each slot
@@ -108,12 +115,20 @@ async fn ask_nodes(
     if let Some(reason) = kept.or(unread).filter(|_| votes(&nodes) >= votes_needed) {
         complain(reason);
     }
-    if lock.is_some() || nodes.len() == 1 {
-        // a node that redirects the probe may still have the keys that the user locks
-        refusals.retain(|(_, error)| error.code() != "MOVED");
-    }
-    for (name, error) in refusals {
-        note_problem(&mut nodes, &name, Problem::Server(error));
+    // a node that redirects the probe may still have the keys that the user locks
+    let may_redirect = lock.is_some() || nodes.len() == 1;
+    for node in nodes.iter_mut().filter(|it| it.problem.is_none()) {
+        match refusals.remove(&node.name) {
+            Some(Ok(mut errors)) => {
+                errors.retain(|error| !may_redirect || error.code() != "MOVED");
+                node.problem = errors.into_iter().next().map(Problem::Server);
+            }
+            Some(Err(error)) if !unlock => complain(format_args!(
+                "node {} may refuse writes, because the check for that has failed: {error}",
+                node.name
+            )),
+            Some(Err(_)) | None => {}
+        }
     }
     // a node can delete a key even if it does not vote
     let exit = match (unlock, kept) {
@@ -166,12 +181,12 @@ async fn take_away(
 /// save, lacks replicas, is a replica, or its cluster is down), has no Lua, or does not let this user read its clock or its token
 /// counters. Or it has only a part of the keys, and `--cluster` is missing.
 ///
-/// Returns the names of these nodes, and their errors. It leaves out a node that does not answer within `limit`.
+/// Returns the refusals of each node by its name, or why it has not answered within `limit`.
 async fn refused_writes(
     observer: &Observer,
     fencing: Fencing,
     limit: Duration,
-) -> Vec<(String, ServerError)> {
+) -> BTreeMap<String, io::Result<Vec<ServerError>>> {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// A node says that its cluster is down only if the command has a key. This is a separate probe, because the node may answer
@@ -200,16 +215,13 @@ async fn refused_writes(
     probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
     let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
-    let answers = observer.ask_all(limit, async |mut node| node.call_all(&probes, error).await);
-    let mut refusals = Vec::new();
-    for (name, answer) in answers.await {
-        for (probe, error) in probes.iter().zip(answer.into_iter().flatten()) {
-            if let Some(error) = error.filter(|it| is_refusal(probe, it)) {
-                refusals.push((name.clone(), error));
-            }
-        }
-    }
-    refusals
+    let ask = async |mut node: AdminConnection| {
+        let errors = probes.iter().zip(node.call_all(&probes, error).await?);
+        let refusals = errors.filter_map(|(probe, error)| error.filter(|it| is_refusal(probe, it)));
+        Ok(refusals.collect())
+    };
+    let answers = observer.ask_all(limit, &ask);
+    answers.map(|(node, it)| (node.name, it)).collect().await
 }
 
 /// Warns if the sentinels of the node `name` disagree, or if some of them do not work.
@@ -236,12 +248,6 @@ fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
     }
 }
 
-fn note_problem(nodes: &mut [NodeStatus], name: &str, problem: Problem) {
-    if let Some(node) = nodes.iter_mut().find(|node| node.name == name) {
-        node.problem.get_or_insert(problem);
-    }
-}
-
 /// A node that refuses to read the key would also refuse to lock it, so it does not vote. Nor does a node of a cluster that can't
 /// name the primary of the key. A key of another type is no fault of the node.
 fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
@@ -253,7 +259,9 @@ fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
             Err(CommandError::NotSent(Problem::NoAddress)) => Problem::NoAddress,
             _ => continue,
         };
-        note_problem(nodes, name, problem);
+        if let Some(node) = nodes.iter_mut().find(|node| node.name == *name) {
+            node.problem.get_or_insert(problem);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::thread;
 use bytes::BytesMut;
 use quorlock_resp::{CommandDecoder, DecodeLimits};
 use quorlock_tests::connection::Connection;
-use quorlock_tests::proxy::{Door, Proxy};
+use quorlock_tests::proxy::{Door, Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server, calls};
 use quorlock_tests::turn;
 use rustix::process::Signal;
@@ -276,7 +276,47 @@ fn a_new_holder_with_the_same_name_is_a_change() {
     assert_eq!(digits.collect::<Vec<_>>(), ["a", "b"]);
 }
 
-/// The search for a name needs new connections. While `watch` waits for them, it misses holders.
+/// The search for a name needs a new connection, which gets no answer here.
+#[test]
+fn watch_misses_no_holder_while_it_looks_for_a_name() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let slow = Proxy::start(fleet[0].address());
+    let arguments = ["--wait", "1m", "--json", "key"];
+    let watch = Running::start(quorlock_on("watch", &[slow.url()], &arguments));
+    thread::sleep(Duration::from_secs(1));
+    slow.switch_door(Door::Hold);
+    let holders = ["a", "b", "c", "d"];
+    for digit in holders {
+        hold_as(&fleet[0], "billing", digit);
+        thread::sleep(Duration::from_millis(800));
+    }
+    watch.signal(Signal::INT);
+    let changes = watch.finish().answers();
+    let owners = changes.iter().filter_map(|it| it["owner"].as_str());
+    assert_eq!(owners.map(|it| &it[..1]).collect::<Vec<_>>(), holders);
+}
+
+/// Each lock is on a quorum, so the other two nodes know all locks.
+#[test]
+fn a_slow_node_does_not_delay_the_list() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    let _holder = [1, 2].map(|index| hold_as(&fleet[index], "billing", "a"));
+    // 40 pages of keys, with two round trips for each
+    let fill = "for i = 1, 20000 do redis.call('SET', 'other:' .. i, '') end";
+    Connection::to(&fleet[2]).call(&["EVAL", fill, "0"]);
+    let slow = Proxy::start(fleet[2].address());
+    slow.switch_both(Link::Delay(Duration::from_millis(50)));
+    let urls = [fleet[0].url(), fleet[1].url(), slow.url()];
+    let listed = outcome(quorlock_on("list", &urls, &[]));
+    assert_eq!(listed.code(), 0, "{}", listed.stderr);
+    assert!(listed.stdout.contains("`key`: held"), "{}", listed.stdout);
+    let pages = calls(&fleet[2], "scan");
+    assert!(pages < 30, "{pages}");
+}
+
+/// The search for a name needs new connections, and the line waits for it.
 #[test]
 fn a_slow_node_does_not_delay_the_name_of_a_holder() {
     let _turn = turn::take();

@@ -402,6 +402,21 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
     assert!(!told.stderr.contains("delete it"), "{}", told.stderr);
 }
 
+/// The node may be full. Without the warning, the user would believe that it grants locks.
+#[test]
+fn status_warns_if_a_node_is_too_slow_for_the_check_of_writes() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let proxy = hold_key_far_away(&fleet[0], Duration::from_millis(225));
+    let urls = [proxy.url()];
+    let warning = "may refuse writes";
+    let told = status(&urls, &["--wait", "2s"]);
+    assert_eq!(told.code(), 0, "{}{}", told.stdout, told.stderr);
+    assert!(told.stderr.contains(warning), "{}", told.stderr);
+    let told = status(&urls, &["--wait", "10s"]);
+    assert!(!told.stderr.contains(warning), "{}", told.stderr);
+}
+
 #[test]
 fn status_names_the_wait_if_the_node_is_too_slow_to_show_the_lock() {
     let _turn = turn::take();
