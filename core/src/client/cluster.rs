@@ -6,6 +6,7 @@
 //! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
 //! than another.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use quorlock_resp::encode;
@@ -226,21 +227,11 @@ impl CoreClient {
         if !is_old {
             cluster.due = Instant::NEVER;
         }
-        let mut map = SlotMap::new();
-        for range in reply.ranges {
-            let primary = match range.primary {
-                Some(endpoint) => self.find(endpoint),
-                // the client may still reach that primary
-                None => self.locks.cx.topology.primary(range.first),
-            };
-            if let Some(node) = primary {
-                map.assign(range.first, range.last, node);
-            }
-        }
+        let map = self.find_primaries(&reply);
         let primaries = map.nodes();
         let mut whole = map.is_whole();
         if !primaries.is_empty() {
-            let serving = ready.difference(self.cluster.without_map);
+            let serving = self.ready_nodes().difference(self.cluster.without_map);
             let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(serving));
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
             self.cluster.map_asked_at = sent;
@@ -261,7 +252,7 @@ impl CoreClient {
             }
             whole &= !is_old;
         } else if has_map {
-            self.make_room(self.nodes().difference(ready));
+            self.make_room(self.nodes().difference(self.ready_nodes()));
         }
         if whole && primaries.difference(self.ready_nodes()).is_empty() {
             self.cluster.attempts = 0;
@@ -275,6 +266,32 @@ impl CoreClient {
                 self.offer_to_locks(other);
             }
         }
+    }
+
+    /// Adds the primaries of a reply to the nodes, and returns its map. If they do not fit, drops the seeds without slots first.
+    fn find_primaries(&mut self, reply: &SlotsReply) -> SlotMap {
+        let named: BTreeSet<_> = reply
+            .ranges
+            .iter()
+            .filter_map(|it| it.primary.as_ref())
+            .collect();
+        let is_other = |node: &NodeId| self.endpoint(*node).is_none_or(|it| !named.contains(it));
+        let others: NodeSet = self.nodes().iter().filter(is_other).collect();
+        if named.len() + others.len() > MAX_NODES {
+            self.retire(others.difference(self.cluster.primaries));
+        }
+        let mut map = SlotMap::new();
+        for range in &reply.ranges {
+            let primary = match &range.primary {
+                Some(endpoint) => self.find(endpoint.clone()),
+                // the client may still reach that primary
+                None => self.locks.cx.topology.primary(range.first),
+            };
+            if let Some(node) = primary {
+                map.assign(range.first, range.last, node);
+            }
+        }
+        map
     }
 
     /// Whether this is a seed that the locks must not use yet. The cluster may know it under an address that the client can't

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use core::fmt;
 
 /// The host and the TCP port of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
     /// A name or an IP address. An IPv6 address has no brackets.
     pub host: Box<str>,

@@ -131,6 +131,23 @@ fn the_most_seeds_leave_room_for_a_primary() {
     assert!(world.find("a").is_some());
 }
 
+/// The seeds are replicas, or the cluster knows them under other names.
+#[test]
+fn seeds_make_room_for_all_primaries() {
+    let seeds: Vec<_> = (0..40).map(|it| format!("seed{it}")).collect();
+    let mut world = World::new(&seeds.iter().map(String::as_str).collect::<Vec<_>>());
+    world.connect("seed0");
+    let names: Vec<_> = (0..64).map(|index| format!("h{index}")).collect();
+    let range = |(index, name): (u16, _)| (index * 256, index * 256 + 255, name);
+    let ranges: Vec<_> = (0..)
+        .zip(names.iter().map(String::as_str))
+        .map(range)
+        .collect();
+    world.tell_slots("seed0", &ranges);
+    assert!(names.iter().all(|name| world.find(name).is_some()));
+    assert!(world.client.knows_all_slots());
+}
+
 /// A client that knows this many primaries, and is connected to the first one, which has `foo`. Also returns their names.
 fn large_cluster(count: u16) -> (World, Vec<String>) {
     let mut world = World::new(&["seed"]);
@@ -141,7 +158,6 @@ fn large_cluster(count: u16) -> (World, Vec<String>) {
     world.tell_slots("seed", &ranges);
     world.connect("old0");
     world.to(100);
-    // the client has dropped the seed, so the 64th primary fits in now
     world.tell_slots("old0", &ranges);
     (world, names)
 }
