@@ -4,7 +4,7 @@
 //! a node grants it only if it still has the key of the detached owner.
 //!
 //! Several clients may try that at the same time, and each may get some of the nodes. After a lost round, a client gives its keys back
-//! to the detached owner, so that one of them can still win.
+//! to the detached owner, so that one of them can still win. Clients that lack the first of the disputed nodes pause for two rounds.
 
 use super::context::Context;
 use super::history::History;

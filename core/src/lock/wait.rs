@@ -71,6 +71,10 @@ impl Acquisition {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
         }
+        if self.request.adopts.is_some() && round.has_lost_tie_break() {
+            // the other adoption needs a round to take the nodes that we have given back
+            at = at.max(cx.now + (cx.round_took * 2).min(MUTE_AFTER));
+        }
         let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
         if is_next && self.could_win_without(cx, blocked_on) {
             // enough nodes have named this waiter during the round, and no other waiter gets the lock before it
