@@ -198,8 +198,8 @@ impl Guard {
         in_time.then_some(Lost { cause, valid_until })
     }
 
-    /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on. Returns the new end of
-    /// validity.
+    /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on, even if this call fails.
+    /// Returns the new end of validity.
     ///
     /// This never shortens a lease. To end the lock earlier, release it. If several calls overlap, only the `ttl` of the last
     /// one counts, so an earlier call may return an earlier end than it has asked for.
@@ -367,12 +367,9 @@ pub struct Extension {
     pub failure: Option<ExtendFailure>,
 }
 
-/// A renewal that too few nodes have granted. The lock is held as before.
+/// A renewal that too few nodes have granted in time. The lock is held as before.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the lease was not renewed (key missing: {missing}; held by another owner: {held_by_other}; failed: {failed}{})",
-    ErrorList(errors)
-)]
+#[error("the lease was not renewed ({})", self.reasons())]
 pub struct ExtendFailure {
     /// Nodes that have lost the key.
     pub missing: NodeNames,
@@ -382,6 +379,17 @@ pub struct ExtendFailure {
     pub failed: NodeNames,
     /// The error replies of servers, by the name of the node.
     pub errors: Vec<(String, ServerError)>,
+}
+
+impl ExtendFailure {
+    fn reasons(&self) -> String {
+        let (missing, taken, failed) = (&self.missing, &self.held_by_other, &self.failed);
+        if missing.is_empty() && taken.is_empty() && failed.is_empty() {
+            return "the nodes have answered too late for a lease of this length".to_owned();
+        }
+        let errors = ErrorList(&self.errors);
+        format!("key missing: {missing}; held by another owner: {taken}; failed: {failed}{errors}")
+    }
 }
 
 /// Why [`Guard::extend`] did not renew a lease.

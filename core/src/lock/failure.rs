@@ -34,7 +34,7 @@ impl Acquisition {
     }
 
     /// The reason and the problems to report for a round that was lost for this `reason`. A round that looks `Contended` is
-    /// reported as `Unreachable` if each quorum needs a node that has lately had too few replicas.
+    /// reported as `Unreachable` if each quorum needs a node that has lately had too few replicas, or one that has failed or stalled.
     fn explain(
         &self,
         cx: &Context,
@@ -48,6 +48,13 @@ impl Acquisition {
             let without_replicas = problems.iter().map(|(node, _)| *node).collect();
             if !round.group.suffices_without(without_replicas) {
                 return (AcquireFailure::Unreachable, problems);
+            }
+            let mut round = *round;
+            round.failed = round
+                .failed
+                .union(round.pending().difference(cx.nodes.responsive));
+            if !round.group.suffices_without(round.failed) {
+                return (AcquireFailure::Unreachable, self.problems(cx, &round));
             }
         }
         (reason, self.problems(cx, round))

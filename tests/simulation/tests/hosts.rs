@@ -2112,6 +2112,32 @@ fn one_of_two_workers_adopts_a_ticket_although_a_node_is_frozen() {
     }));
 }
 
+/// The round ends when the client gives up its first connection. The other frozen node must count as failed too.
+#[test]
+fn a_single_try_for_a_held_lock_reports_that_no_quorum_answers() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed);
+        let [holder, other] = connected::<2>(&world);
+        let _guard = world.run(holder.lock("key").acquire()).unwrap();
+        pass(&world, SECOND);
+        world.freeze(1, INTERVAL);
+        world.freeze(2, INTERVAL);
+        let tried = world.run(other.lock("key").try_acquire());
+        matches!(tried, Err(AcquireError::Unreachable { refusal }) if refusal.problems.len() == 3)
+    }));
+}
+
+#[test]
+fn a_renewal_that_is_granted_too_late_says_so() {
+    let world = Hosts::new(3, 0).distant(&[100, 100, 100]);
+    let [client] = connected::<1>(&world);
+    let error = world.run(async move {
+        let guard = client.lock("key").acquire().await.unwrap();
+        guard.extend(SECOND / 20).await.unwrap_err().to_string()
+    });
+    assert!(error.contains("answered too late"), "{error}");
+}
+
 #[test]
 fn a_second_worker_does_not_keep_the_first_on_a_bare_quorum() {
     assert!(always(|seed| {
