@@ -263,7 +263,8 @@ impl Client {
     }
 
     /// Closes the client. Pending requests end with [`AcquireError::Closed`](crate::AcquireError::Closed), and held locks
-    /// are released. Slow nodes have up to `timeout` to confirm the releases.
+    /// are released. Slow nodes have up to `timeout` to confirm the releases. That includes earlier releases, until a minute after
+    /// the end of their leases. So a node that is down may use up the whole `timeout`.
     ///
     /// If several clones call this, all get the same report, and the first call sets the timeout.
     pub async fn close(&self, timeout: Duration) -> CloseReport {

@@ -44,7 +44,8 @@ impl Ticket {
         self.ttl
     }
 
-    /// When the lock ends if no process tries to take it over, by the clock of the machine that has detached it.
+    /// When the lock ends if no process tries to take it over, by the clock of the machine that has detached it. The lock
+    /// lasts longer if a renewal was on its way.
     #[must_use]
     pub fn ends(&self) -> SystemTime {
         let ends = UNIX_EPOCH.checked_add(Duration::from_millis(self.ends));
