@@ -29,9 +29,9 @@ const IN_TRANSIT: Duration = Duration::from_millis(200);
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
 /// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
-/// The drop returns when the releases are sent; a node that does not read can delay it by at most 50 ms. The client's task then
-/// gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have not
-/// confirmed.
+/// The drop blocks for up to 50 ms, until the releases are sent. A client with its own thread uses the rest of that time to wait
+/// for the answers. The client's task then gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for
+/// them, and returns the nodes that have not confirmed.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,

@@ -28,8 +28,8 @@ use crate::shared::{ClientState, Handle};
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
 ///
-/// The drop never waits for an answer. If this is the client's last lock, the drop sends the release itself, because the process
-/// may end right afterwards. That can block for 5 ms, and for 50 ms more if the drop also closes the client.
+/// If this is the client's last lock, the drop sends the release itself, because the process may end right afterwards. That can
+/// block for 5 ms. If the drop also closes the [client](crate::Client), it can block for 50 ms more.
 ///
 /// A guard can outlive its lock, because a lease ends by time. Check [`is_held`](Self::is_held) before each step that needs
 /// the lock, or let [`run`](Self::run) stop the work.

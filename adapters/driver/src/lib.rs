@@ -14,9 +14,9 @@
 //! ```
 //!
 //! Promises:
-//! - Dropping the future of an acquisition cancels it, and dropping a [`Guard`] releases its lock. Neither waits for an answer, but
-//!   both can block briefly: see [`Guard`]. Neither leaves a key on a node that can be reached, unless the client's runtime
-//!   was dropped before.
+//! - Dropping the future of an acquisition cancels it, and dropping a [`Guard`] releases its lock. Both can block briefly: see
+//!   [`Guard`]. Neither leaves a key on a node that can be reached, unless the client's runtime was dropped before, or the
+//!   process ends before that node has answered.
 //! - [`Guard::lost`] is ready before the validity of the lock ends, even if the network, the servers or the client's task
 //!   stand still. But with tokio, nothing must block the thread of the client's runtime: see [`LostFuture`].
 //! - Every future ends, even if its runtime is dropped.

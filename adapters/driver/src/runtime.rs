@@ -61,7 +61,15 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     /// Whether the client may start a thread that ends its short pauses on time. That helps if timers fire a millisecond late, as
     /// tokio's do: waiters pause for less than that, and meanwhile their lock is unused. The thread only wakes the client's task, so
     /// a timer must be ready if it is polled after its time.
+    ///
+    /// By default, this is true if the runtime [has its own thread](Self::has_own_thread).
     fn wants_timer_thread(&self) -> bool {
+        self.has_own_thread()
+    }
+
+    /// Whether the client's task and its connections go on while the threads of the program block. Then the drop of a
+    /// [`Client`](crate::Client) waits briefly for the answers to its releases.
+    fn has_own_thread(&self) -> bool {
         false
     }
 

@@ -36,7 +36,7 @@ use crate::watched::{Wakers, Watched, locked, try_locked, wake};
 /// How long the task waits for confirmed releases after the last handle was dropped.
 const FLUSH: Duration = Duration::from_secs(2);
 
-/// How long the drop of the last handle may block until the releases are sent.
+/// How long the drop of the last handle may block until the releases are sent and confirmed.
 const SEND: Duration = Duration::from_millis(50);
 
 /// The log warns of a key once in each period of this length.
@@ -70,8 +70,22 @@ impl Drop for Handle {
         // a named handle holds the unnamed one, whose drop closes the client
         if self.shard.is_none() {
             self.state.close(FLUSH);
-            self.state.flush(SEND);
+            let ends = Monotonic::now() + SEND;
+            self.state.flush(ends);
+            // If the process ends before it has read the answers, a server may drop the commands that it has not read yet. A task
+            // that shares our thread could not read the answers meanwhile.
+            if self.state.runtime.has_own_thread() {
+                block_until(ends, || self.state.changes.read(|it| it.closed.is_some()));
+            }
         }
+    }
+}
+
+/// Blocks the thread until `is_done` returns true, or until the `deadline`. Calls it at least once.
+fn block_until(deadline: Monotonic, is_done: impl Fn() -> bool) {
+    const PAUSE: Duration = Duration::from_micros(100);
+    while !is_done() && Monotonic::now() < deadline {
+        thread::sleep(PAUSE);
     }
 }
 
@@ -380,13 +394,9 @@ impl ClientState {
         Some(has_taken_all && connections.iter().all(Transport::is_sent))
     }
 
-    /// Blocks the thread until everything is sent, but not longer than `patience`.
-    pub(crate) fn flush(&self, patience: Duration) {
-        const PAUSE: Duration = Duration::from_micros(100);
-        let start = Monotonic::now();
-        while self.send() != Some(true) && start.elapsed() < patience {
-            thread::sleep(PAUSE);
-        }
+    /// Sends what it can at once. Then blocks the thread until everything is sent, or until the `deadline`.
+    pub(crate) fn flush(&self, deadline: Monotonic) {
+        block_until(deadline, || self.send() == Some(true));
     }
 
     pub(crate) fn connections(&self) -> MutexGuard<'_, Vec<Transport>> {

@@ -457,7 +457,7 @@ impl Drop for Driver {
     /// tasks.
     fn drop(&mut self) {
         if !thread::panicking() {
-            self.client.flush(Duration::ZERO);
+            self.client.flush(Monotonic::now());
         }
         let unconfirmed = NodeSet::first(self.client.names().len());
         self.client.end(Closed { unconfirmed });

@@ -32,11 +32,11 @@ pub struct SmolRuntime {
     /// Weak, because the executor owns the client's task, which owns this.
     executor: Weak<Executor<'static>>,
     /// Dropping the last clone ends the thread.
-    _thread: Option<Sender<()>>,
+    thread: Option<Sender<()>>,
 }
 
 impl SmolRuntime {
-    /// An executor on a new thread. The thread ends when its last client is dropped.
+    /// An executor on a new thread. The thread ends when its last client is dropped, with all futures and watches of that client.
     ///
     /// # Errors
     /// The system has no thread or file descriptor left. Or this process is a fork of one that has called this function.
@@ -60,7 +60,7 @@ impl SmolRuntime {
         let executor = Arc::new(Executor::new());
         let (sender, ended) = channel::bounded(1);
         let runtime = Self {
-            _thread: Some(sender),
+            thread: Some(sender),
             ..Self::with_executor(&executor)
         };
         let thread = thread::Builder::new().name("quorlock".to_owned());
@@ -74,7 +74,7 @@ impl SmolRuntime {
     pub fn with_executor(executor: &Arc<Executor<'static>>) -> Self {
         Self {
             executor: Arc::downgrade(executor),
-            _thread: None,
+            thread: None,
         }
     }
 }
@@ -92,6 +92,15 @@ impl Runtime for SmolRuntime {
         Ok(Box::new(SmolStream(
             smol::net::unix::UnixStream::connect(path).await?,
         )))
+    }
+
+    fn has_own_thread(&self) -> bool {
+        self.thread.is_some()
+    }
+
+    fn wants_timer_thread(&self) -> bool {
+        // smol's timers are exact enough
+        false
     }
 
     fn spawn(&self, task: quorlock_driver::Task) {

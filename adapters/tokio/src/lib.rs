@@ -30,7 +30,7 @@ pub struct TokioRuntime {
 }
 
 impl TokioRuntime {
-    /// A runtime on a new thread. The thread ends when its last client is dropped.
+    /// A runtime on a new thread. The thread ends when its last client is dropped, with all futures and watches of that client.
     ///
     /// # Errors
     /// The system has no thread or file descriptor left.
@@ -99,7 +99,7 @@ impl Runtime for TokioRuntime {
         })
     }
 
-    fn wants_timer_thread(&self) -> bool {
+    fn has_own_thread(&self) -> bool {
         self.thread.is_some()
     }
 

@@ -8,12 +8,14 @@
 use core::time::Duration;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Instant;
 
 use quorlock_driver::{Builder, Client, RestartCheck, Runtime, Verdict};
 use quorlock_smol::SmolRuntime;
 use quorlock_tests::conformance::{Adapter, Background};
-use quorlock_tests::connection::keys;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
+use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::{conformance, turn};
 use quorlock_tokio::TokioRuntime;
@@ -161,6 +163,27 @@ fn a_guard_that_is_dropped_just_before_its_runtime_releases_its_lock() {
     thread::sleep(Duration::from_millis(500));
     let is_left = |key: &u8| keys(&server).contains(&key.to_string());
     assert_eq!([0, 1, 2].each_ref().map(is_left), [false, false, true]);
+}
+
+/// The process may end right after the drop. This server has lost its scripts, so the client must send the release twice.
+#[test]
+fn the_drop_of_a_client_with_its_own_thread_waits_for_its_releases() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new());
+    let proxy = Proxy::start(server.address());
+    proxy.switch_both(Link::Delay(Duration::from_millis(3)));
+    let mut admin = Connection::to(&server);
+    for builder in [quorlock_smol::builder(), quorlock_tokio::builder()] {
+        let client = deployed(builder).nodes([proxy.url()]).unwrap().build();
+        let guard = smol::block_on(client.unwrap().lock("k").acquire()).unwrap();
+        admin.order(&["SCRIPT", "FLUSH"]);
+        let began = Instant::now();
+        drop(guard);
+        // a busy machine may need longer than the drop may take
+        let has_given_up = began.elapsed() >= Duration::from_millis(50);
+        let is_free = admin.call(&["GET", "k"]).value().as_bytes().is_none();
+        assert!(is_free || has_given_up);
+    }
 }
 
 async fn hold(client: Client) {
