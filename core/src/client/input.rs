@@ -10,6 +10,7 @@ use crate::cluster::redirect::Redirect;
 use crate::cluster::slots_reply::{self, SlotsReply};
 use crate::connection::health::{Deferred, Link, LinkPhase, NodeRequest};
 use crate::connection::{Received, SessionError};
+use crate::event::Warning;
 use crate::lock::round::RoundAnswer;
 use crate::locks::Locks;
 use crate::nodes::NodeState;
@@ -199,6 +200,12 @@ impl Reader<'_> {
                     }
                     Some(answer) => self.locks.handle_answer(now, node, command, answer),
                     None => {}
+                }
+            }
+            Received::Reply(NodeRequest::Asking, value, _) => {
+                if let Some(line) = value.as_error() {
+                    let warning = Warning::Refuses(ServerError::new(line));
+                    self.locks.cx.update_warning(node, Some(warning));
                 }
             }
             Received::Reply(NodeRequest::Membership, value, _) => {

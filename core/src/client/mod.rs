@@ -685,7 +685,7 @@ impl CoreClient {
             link.pad_counters(now, &self.config);
         }
         if command.asking {
-            link.session.send(now, NodeRequest::Unchecked, ASKING);
+            link.session.send(now, NodeRequest::Asking, ASKING);
         }
         if operation == Operation::Subscribe {
             link.session.send_subscribe(now, request, &self.scratch);
@@ -834,7 +834,10 @@ impl CoreClient {
     fn drop_requests(&mut self, node: NodeId, unanswered: impl Iterator<Item = NodeRequest>) {
         for request in unanswered {
             match request {
-                NodeRequest::Unchecked | NodeRequest::Login | NodeRequest::Membership => {}
+                NodeRequest::Asking
+                | NodeRequest::Unchecked
+                | NodeRequest::Login
+                | NodeRequest::Membership => {}
                 NodeRequest::Lock(command) => {
                     self.fail_command(node, command, CommandError::ConnectionLost);
                 }

@@ -55,7 +55,9 @@ pub(crate) enum NodeRequest {
     Slots,
     /// `CLUSTER SLOTS`, only to learn whether the node still belongs to the cluster.
     Membership,
-    /// A command whose answer does not matter. If `ASKING` fails, for example, the next command fails as well.
+    /// `ASKING`. If a node refuses it, the next command only gets a redirect.
+    Asking,
+    /// A command whose answer does not matter.
     Unchecked,
 }
 

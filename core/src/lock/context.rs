@@ -175,7 +175,14 @@ impl Context {
             ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
         let is_ignored = matches!(&failure, Some(Warning::Refuses(error)) if !counts(error));
-        if !is_ignored && self.nodes.note_vote(self.now, node, failure) {
+        if !is_ignored {
+            self.update_warning(node, failure);
+        }
+    }
+
+    /// Notes how a node has voted, and tells the caller if that changes its warning.
+    pub(crate) fn update_warning(&mut self, node: NodeId, failure: Option<Warning>) {
+        if self.nodes.note_vote(self.now, node, failure) {
             self.report_node(node, self.nodes.warning(&self.config, node));
         }
     }

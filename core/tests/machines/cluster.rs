@@ -219,6 +219,22 @@ fn a_node_that_was_not_known_is_connected_and_then_asked() {
     );
 }
 
+/// The next command only gets a redirect. Without the warning, the user would not learn why locks fail while a slot moves.
+#[test]
+fn a_node_that_refuses_asking_gets_a_warning() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &World::ask("a"));
+    world.sent("a");
+    world.receive(
+        "a",
+        "-NOPERM this user has no permissions to run the 'asking' command\r\n",
+    );
+    let warning = world.client.warning(world.node("a")).unwrap();
+    assert!(warning.to_string().contains("'asking'"), "{warning}");
+}
+
 #[test]
 fn a_moving_slot_is_asked_for_once_after_asking() {
     let mut world = World::halves();
