@@ -30,8 +30,7 @@
 //! can't tell a slow part from a busy one.
 //!
 //! A caller that does not wait ([`Wait::Try`]) has no second round. So it asks for the other parts only after it has got the first
-//! one. Otherwise rivals would each get some of the parts, and all of them would fail. If a part is then silent for too long, its
-//! nodes may be frozen. So the caller releases the other parts, and asks for them again if the silent part is granted.
+//! one. Otherwise rivals would each get some of the parts, and all of them would fail.
 //!
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
@@ -89,7 +88,7 @@ pub struct AllOrNothing {
     patience: Duration,
     /// In this round, the caller releases its parts after it has waited this long for a missing one.
     hold_for: Duration,
-    /// How long the last round of single tries has taken.
+    /// How long the last round of single tries has taken, until its first refusal or its timeout.
     try_took: Duration,
     /// The state of the random number generator.
     random: u64,
@@ -169,10 +168,8 @@ impl AllOrNothing {
     /// least 1 ms, and doubles each time that a single try gets no answer.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
-    /// waits for up to the whole patience. It waits longer from the start if its tries were slow.
-    ///
-    /// With [`Wait::Try`], the acquisition ends when one part is refused or all are granted. If a part is silent for the length of
-    /// the patience, the caller releases the others until that part is granted. It does that only once.
+    /// waits for up to the whole patience. If a try was slow, it waits for up to twice that time from the start. With
+    /// [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles
@@ -202,10 +199,6 @@ impl AllOrNothing {
         self.advance(now);
         if self.standing(part) != Standing::Asked {
             return;
-        }
-        if self.needs_first_part() {
-            // the caller begins to hold parts now
-            self.phase = OverallState::Gathering { since: self.now };
         }
         self.set(part, Standing::Granted);
         self.gather();
@@ -237,7 +230,10 @@ impl AllOrNothing {
             OverallState::Gathering { .. } => {
                 let is_asked = |standing: &Standing| *standing == Standing::Asked;
                 if let Some(silent) = self.parts.iter().position(is_asked) {
-                    self.on_silence(silent);
+                    if !self.waits_for_others() {
+                        self.patience = self.patience.saturating_mul(2);
+                    }
+                    self.retreat(silent, false);
                 }
             }
             OverallState::Pausing { refused, .. } if self.is_late() => {
@@ -264,18 +260,6 @@ impl AllOrNothing {
         }
     }
 
-    /// This part has not answered in time.
-    fn on_silence(&mut self, part: usize) {
-        if self.wait == Wait::Try {
-            self.hold_for = Duration::MAX;
-            return self.give_back_all_but(Some(part));
-        }
-        if !self.waits_for_others() {
-            self.patience = self.patience.saturating_mul(2);
-        }
-        self.retreat(part, false);
-    }
-
     /// Sets the present time, which never goes back.
     fn advance(&mut self, now: Instant) {
         self.now = self.now.max(now);
@@ -284,7 +268,7 @@ impl AllOrNothing {
     /// When the phase ends, if it has a fixed end.
     fn due(&self) -> Option<Instant> {
         let due = match self.phase {
-            OverallState::Gathering { .. } if self.needs_first_part() => Instant::NEVER,
+            OverallState::Gathering { .. } if self.wait == Wait::Try => Instant::NEVER,
             OverallState::Gathering { since } => {
                 since + self.at_most_half_of_rest(since, self.hold_for)
             }
@@ -312,11 +296,6 @@ impl AllOrNothing {
         !self.retreats.is_multiple_of(TRY_EVERY)
     }
 
-    /// Whether this is a single try that holds no part.
-    fn needs_first_part(&self) -> bool {
-        self.wait == Wait::Try && !self.parts.contains(&Standing::Granted)
-    }
-
     /// Draws how long the caller holds its parts in the next round. If two callers wait for each other, one must give up first.
     fn draw_hold(&mut self) -> Duration {
         if !self.waits_for_others() {
@@ -341,7 +320,7 @@ impl AllOrNothing {
         }
         let until = self.due().filter(|_| self.waits_for_others());
         let next = self.after_granted();
-        let needs_first_part = self.needs_first_part();
+        let needs_first_part = self.wait == Wait::Try && next == 0;
         for part in 0..self.parts.len() {
             if part > next && (until.is_some() || needs_first_part) {
                 break;
@@ -375,15 +354,26 @@ impl AllOrNothing {
     /// Releases all parts because this one was refused. Then waits for it or for the first part, or fails.
     fn retreat(&mut self, part: usize, is_final: bool) {
         let starts_over = self.retreats > 0 && part < self.after_granted();
-        self.give_back_all_but(None);
+        for other in 0..self.parts.len() {
+            if self.standing(other) != Standing::Idle {
+                self.set(other, Standing::Idle);
+                self.steps.push_back(PartStep::GiveBack { part: other });
+            }
+        }
         if is_final || self.is_late() {
             self.end(PartStep::Failed { part });
             return;
         }
+        let answered_in = match self.phase {
+            OverallState::Gathering { since } => self.now.duration_since(since),
+            OverallState::Over | OverallState::Pausing { .. } | OverallState::Waiting { .. } => {
+                Duration::ZERO
+            }
+        };
         if !self.waits_for_others() {
-            self.try_took = self.gathered_for();
+            self.try_took = answered_in;
         }
-        let pause = self.pause();
+        let pause = self.pause(answered_in);
         let until = self.now + self.at_most_half_of_rest(self.now, pause);
         self.retreats = self.retreats.saturating_add(1);
         self.hold_for = self.draw_hold();
@@ -399,33 +389,13 @@ impl AllOrNothing {
         }
     }
 
-    /// Releases or cancels all parts except the `kept` one.
-    fn give_back_all_but(&mut self, kept: Option<usize>) {
-        for part in 0..self.parts.len() {
-            if self.standing(part) != Standing::Idle && Some(part) != kept {
-                self.set(part, Standing::Idle);
-                self.steps.push_back(PartStep::GiveBack { part });
-            }
-        }
-    }
-
-    /// How long the caller has been asking for the missing parts.
-    const fn gathered_for(&self) -> Duration {
-        match self.phase {
-            OverallState::Gathering { since } => self.now.duration_since(since),
-            OverallState::Over | OverallState::Pausing { .. } | OverallState::Waiting { .. } => {
-                Duration::ZERO
-            }
-        }
-    }
-
     /// The pause before the caller waits. There is none after the first refusal: most probably another client works under that
     /// lock, so an early place in its queue is worth more.
-    fn pause(&mut self) -> Duration {
+    fn pause(&mut self, answered_in: Duration) -> Duration {
         let Some(doublings) = self.retreats.checked_sub(1) else {
             return Duration::ZERO;
         };
-        let pace = self.gathered_for().clamp(PACE_MIN, PACE_MAX);
+        let pace = answered_in.clamp(PACE_MIN, PACE_MAX);
         self.up_to(pace * (1 << doublings.min(DOUBLINGS_MAX)))
     }
 

@@ -52,7 +52,7 @@ where
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
 /// others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
-/// refusals. It starts longer if the nodes are far away, and doubles whenever a single try gets no answer in time. The first try
+/// refusals. It starts longer if the first try was slow, and doubles whenever a single try gets no answer in time. The first try
 /// has one second. No try gets more than half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
@@ -109,11 +109,10 @@ impl MultiRequest {
         self.each(|part| part.auto_extend(auto_extend))
     }
 
-    /// Tries one part first, and then all others. That takes two round trips. All clients begin with the same part. So if
-    /// several of them try the same free keys at the same time, one usually gets them all.
+    /// Asks for each part at most once: for one part first, and then for all others. That takes two round trips. All clients
+    /// begin with the same part. So if several of them try the same free keys at the same time, one usually gets them all.
     ///
-    /// If one of the other parts has no answer after a second, the client releases the rest, so that frozen nodes do not block
-    /// the keys of other nodes. If that part is granted later, the client tries the rest again.
+    /// If the nodes of a later part are frozen, this holds the other parts for up to 5 s.
     ///
     /// # Errors
     /// The error of the first part that is refused; see [`AcquireError`].

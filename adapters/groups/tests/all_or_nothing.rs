@@ -171,7 +171,7 @@ fn a_refusal_that_no_waiting_helps_is_the_end() {
 }
 
 #[test]
-fn a_single_try_ends_with_the_first_refusal() {
+fn a_single_try_ends_with_the_first_refusal_and_has_no_timer() {
     for refused in [Refused::ForNow, Refused::Lost] {
         let mut locks = locks(3, Wait::Try);
         assert_eq!(orders(&mut locks), [ask(0, Wait::Try)]);
@@ -181,31 +181,6 @@ fn a_single_try_ends_with_the_first_refusal() {
         locks.handle_refused(at(5_000), 1, refused);
         assert_eq!(orders(&mut locks), [give_back(0), give_back(2), failed(1)]);
     }
-}
-
-/// The nodes of part 1 may be frozen. Other callers must be able to lock the other parts meanwhile.
-#[test]
-fn a_single_try_holds_nothing_while_it_waits_for_a_silent_part() {
-    let mut locks = locks(3, Wait::Try);
-    locks.handle_granted(at(700), 0);
-    locks.handle_granted(at(701), 2);
-    orders(&mut locks);
-    assert_eq!(locks.poll_timeout(), Some(at(700) + PATIENCE));
-    locks.handle_timeout(at(700) + PATIENCE);
-    assert_eq!(orders(&mut locks), [give_back(0), give_back(2)]);
-    assert_eq!(locks.poll_timeout(), None);
-
-    let mut frozen = locks.clone();
-    frozen.handle_refused(at(5_000), 1, Refused::ForNow);
-    assert_eq!(orders(&mut frozen), [failed(1)]);
-
-    // the part was only slow, and the others may be as slow
-    locks.handle_granted(at(2_000), 1);
-    assert_eq!(orders(&mut locks), [ask(0, Wait::Try), ask(2, Wait::Try)]);
-    locks.handle_granted(at(2_001), 0);
-    assert_eq!(locks.poll_timeout(), None);
-    locks.handle_granted(at(4_000), 2);
-    assert_eq!(orders(&mut locks), [PartStep::Acquired]);
 }
 
 /// A shorter wait would end before the nodes can answer.
