@@ -4,7 +4,8 @@
 //! a node grants it only if it still has the key of the detached owner.
 //!
 //! Several clients may try that at the same time, and each may get some of the nodes. After a lost round, a client gives its keys back
-//! to the detached owner, so that one of them can still win. Clients that lack the first of the disputed nodes pause for two rounds.
+//! to the detached owner, so that one of them can still win. The order of the nodes breaks the tie: the client with the
+//! lowest-numbered node asks again soon, and the others pause for some rounds.
 
 use super::context::Context;
 use super::history::History;
@@ -60,6 +61,13 @@ pub(super) const fn needs_more_answers(round: &Round) -> bool {
         && round.granted.is_empty()
         && round.group.suffices_without(round.contended)
         && !round.group.suffices_without(may_refuse)
+}
+
+/// Whether a round has got some nodes, but another owner has the key on a node with a lower number.
+pub(super) fn has_lost_tie_break(history: &History, round: &Round) -> bool {
+    let taken = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
+    let firsts = round.granted.iter().next().zip(taken.iter().next());
+    firsts.is_some_and(|(ours, taken)| taken < ours)
 }
 
 /// A round has won. Deletes the detached owner's key on the other nodes, because it would block a repair and outlast our release.

@@ -95,16 +95,6 @@ impl Round {
         self.split.rival_nodes.iter().next()
     }
 
-    /// Whether this round has got some nodes, but another owner has one with a lower number.
-    pub(super) fn has_lost_tie_break(&self) -> bool {
-        let nodes = self
-            .granted
-            .iter()
-            .next()
-            .zip(self.blocked_on().iter().next());
-        nodes.is_some_and(|(ours, taken)| taken < ours)
-    }
-
     /// Whether this round has met a rival, and would have won the tie-break with a higher token.
     pub(super) fn has_lost_tie_break_by_token(&self) -> bool {
         let nodes = self

@@ -12,6 +12,7 @@
 use core::time::Duration;
 
 use super::acquire::{Acquisition, Next, RetryPlan, State};
+use super::adoption;
 use super::context::Context;
 use super::round::{Round, Vote};
 use super::split_vote::{MAX_KEPT, SAME_TIME};
@@ -71,9 +72,11 @@ impl Acquisition {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
         }
-        if self.request.adopts.is_some() && round.has_lost_tie_break() {
-            // the other adoption needs a round to take the nodes that we have given back
-            at = at.max(cx.now + (cx.round_took * 2).min(MUTE_AFTER));
+        if self.request.adopts.is_some() && adoption::has_lost_tie_break(self.history(), &round) {
+            // The other adoption needs a round to take the nodes that we have given back. The pause is random, because both
+            // adoptions lose the tie-break if a third owner has left a key on the first node.
+            let least = (cx.round_took * 2).min(MUTE_AFTER);
+            at = at.max(cx.now + least + cx.random.up_to(least));
         }
         let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
         if is_next && self.could_win_without(cx, blocked_on) {

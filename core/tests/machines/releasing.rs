@@ -1460,19 +1460,20 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
 /// Each of two clients is near one node. If both asked again at once, each would always find the key of the other on the far node.
 #[test]
 fn an_adoption_without_the_first_node_lets_its_rival_go_first() {
-    for (near, asks_at_once) in [(0, true), (1, false)] {
+    for (near, asks_at_once) in [(1, true), (2, false)] {
         let mut world = World::new(3);
-        world.down(2);
         let (_, command) = adopt(&mut world, other_owner());
+        // a node without a key does not break the tie
+        world.answer(0, &command, both(Said::Missing, Said::HeldByOther(None)));
         world.answer(near, &command, both(Said::Done, Said::Done));
         world.run_to(70);
-        world.answer(1 - near, &command, both(Said::HeldByOther(None), held(TTL)));
+        world.answer(3 - near, &command, both(Said::HeldByOther(None), held(TTL)));
         let back = world.command(Operation::HandOver);
         world.answer(near, &back, both(Said::Done, Said::Done));
         // the rival notices its lost round now, and its next command needs half a round trip
         world.run_to(120);
         assert_eq!(world.next_command().is_some(), asks_at_once, "{near}");
-        world.run_to(300);
+        world.run_to(360);
         assert_eq!(world.next_command().is_some(), !asks_at_once, "{near}");
     }
 }
