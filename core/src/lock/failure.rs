@@ -50,9 +50,10 @@ impl Acquisition {
                 return (AcquireFailure::Unreachable, problems);
             }
             let mut round = *round;
+            let unanswered = round.pending().intersection(round.asked);
             round.failed = round
                 .failed
-                .union(round.pending().difference(cx.nodes.responsive));
+                .union(unanswered.difference(cx.nodes.responsive));
             if !round.group.suffices_without(round.failed) {
                 return (AcquireFailure::Unreachable, self.problems(cx, &round));
             }

@@ -11,7 +11,8 @@ use quorlock_tests::{ports, turn};
 use rustix::process::Signal;
 
 use super::support::{
-    Marks, Running, assert_empty, named, outcome, pttl, quorlock, run_on, through, wait_until,
+    Marks, Running, assert_empty, hold_key, named, outcome, pttl, quorlock, run_on, through,
+    wait_until,
 };
 
 #[test]
@@ -386,4 +387,18 @@ fn a_single_try_with_a_lease_too_short_for_distant_nodes_says_what_helps() {
     let down = try_once(distant.url(), "500ms");
     assert_eq!(down.code(), 69, "{}", down.stderr);
     assert!(!down.stderr.contains(advice), "{}", down.stderr);
+}
+
+/// The round is lost before the third node is connected. That is no outage: `-E` must apply.
+#[test]
+fn a_node_that_is_still_connecting_does_not_hide_a_holder() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    Connection::to(&fleet[0]).order(&["CONFIG", "SET", "maxmemory", "1"]);
+    fleet[1..].iter().for_each(hold_key);
+    let distant = Proxy::start(fleet[2].address());
+    distant.switch_both(Link::Delay(Duration::from_millis(100)));
+    let urls = [fleet[0].url(), fleet[1].url(), distant.url()];
+    let told = outcome(run_on(&urls, &["-n", "key", "true"]));
+    assert_eq!(told.code(), 75, "{}", told.stderr);
 }
