@@ -129,8 +129,7 @@ pub struct Extended {
     pub repaired: NodeSet,
 }
 
-/// See [`Event::ExtendFailed`]. A renewal also fails if its quorum answers after the end of the new lease. Then the three sets of
-/// nodes may be empty.
+/// See [`Event::ExtendFailed`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ExtendFailed {
     /// The lock.
@@ -146,6 +145,8 @@ pub struct ExtendFailed {
     /// Nodes that have no connection, have answered with an error, or have too few replicas. A connected node that is still
     /// silent is in none of the three sets.
     pub failed: NodeSet,
+    /// A quorum has renewed the lease, but has answered too late for a lease of this length.
+    pub came_too_late: bool,
     /// How many renewals have failed in a row, including this one. If the nodes answer with errors, the client tries again
     /// several times a second.
     pub in_a_row: u32,

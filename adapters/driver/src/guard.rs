@@ -377,16 +377,18 @@ pub struct ExtendFailure {
     pub held_by_other: NodeNames,
     /// Nodes that failed or did not answer.
     pub failed: NodeNames,
+    /// A quorum has renewed the lease, but has answered too late for a lease of this length.
+    pub came_too_late: bool,
     /// The error replies of servers, by the name of the node.
     pub errors: Vec<(String, ServerError)>,
 }
 
 impl ExtendFailure {
     fn reasons(&self) -> String {
-        let (missing, taken, failed) = (&self.missing, &self.held_by_other, &self.failed);
-        if missing.is_empty() && taken.is_empty() && failed.is_empty() {
+        if self.came_too_late {
             return "the nodes have answered too late for a lease of this length".to_owned();
         }
+        let (missing, taken, failed) = (&self.missing, &self.held_by_other, &self.failed);
         let errors = ErrorList(&self.errors);
         format!("key missing: {missing}; held by another owner: {taken}; failed: {failed}{errors}")
     }
@@ -414,6 +416,7 @@ fn failure(progress: &LockProgress, names: &AllNames) -> Option<ExtendFailure> {
         missing: NodeNames::new(failed.missing, names),
         held_by_other: NodeNames::new(failed.held_by_other, names),
         failed: NodeNames::new(failed.failed, names),
+        came_too_late: failed.came_too_late,
         errors: named(names, failures.errors.iter().cloned()),
     })
 }

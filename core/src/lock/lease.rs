@@ -646,10 +646,10 @@ impl Lease {
             return;
         }
         self.upkeep.failures += 1;
+        let came_too_late = renewal.decision() == Decision::Won;
         if self.auto_extend {
             let timing = cx.config.timing;
             let to_ask = renewal.failed.union(renewal.asked_later);
-            let came_too_late = renewal.decision() == Decision::Won;
             self.renew_at = if is_reachable(to_ask) || came_too_late {
                 retry_at(cx, timing.retry.pause(self.upkeep.failures), renewal.ttl)
             } else if cx.topology.is_cluster() {
@@ -667,6 +667,7 @@ impl Lease {
             missing: renewal.missing,
             held_by_other: renewal.held_by_other,
             failed: renewal.failed,
+            came_too_late,
             in_a_row: self.upkeep.failures,
         }));
     }

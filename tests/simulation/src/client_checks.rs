@@ -383,6 +383,7 @@ mod order_tests {
             missing: NONE,
             held_by_other: NONE,
             failed: NONE,
+            came_too_late: false,
             in_a_row: 1,
         };
         let lost = LeaseLost {

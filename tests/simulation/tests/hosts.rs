@@ -2131,6 +2131,9 @@ fn a_single_try_for_a_held_lock_reports_that_no_quorum_answers() {
 fn a_renewal_that_is_granted_too_late_says_so() {
     let world = Hosts::new(3, 0).distant(&[100, 100, 100]);
     let [client] = connected::<1>(&world);
+    // a failed node must not hide the reason
+    world.refuse(2, INTERVAL);
+    world.cut(2);
     let error = world.run(async move {
         let guard = client.lock("key").acquire().await.unwrap();
         guard.extend(SECOND / 20).await.unwrap_err().to_string()
