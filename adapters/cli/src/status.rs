@@ -164,11 +164,19 @@ async fn take_away(
         Holder::Held { owner, .. } => stored.owner.as_ref() == Some(owner),
         Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
     };
+    let was_spared = |stored: &StoredLock| {
+        let may_hold = |owner: &Bytes| former.may_be_held_by(owner, observer.client.votes_needed());
+        stored.left.is_some() && !stored.is_mark() && !stored.owner.as_ref().is_some_and(may_hold)
+    };
     for (name, stored) in &status.nodes {
         let has_refused = kept.is_none()
             && has_old_key(former, stored)
             && !stored.as_ref().is_ok_and(is_new_holder);
-        if has_refused || stored.is_err() {
+        if has_refused && stored.as_ref().is_ok_and(was_spared) {
+            complain(format!(
+                "{name} keeps a key until its lease ends: its owner had no quorum, and may be just getting the lock"
+            ));
+        } else if has_refused || stored.is_err() {
             complain(format!(
                 "{name} may still have the key: check it later with `quorlock status`"
             ));

@@ -144,11 +144,14 @@ impl Client {
     /// node.
     ///
     /// If a key is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the holder.
-    /// That also undoes a repair by the former holder. But it leaves a lease that had no quorum and blocks no client, because its
-    /// owner may be a distant client that is just getting the lock.
+    /// That also undoes a repair by the former holder.
     ///
-    /// In two cases, this may delete or keep the wrong key. The commands of another client take longer than 200 ms, and its keys block
-    /// the lock or repair it. Or another client gets the lock while this reads the nodes, and some of them do not answer.
+    /// An owner without a quorum may be a distant client that is just getting the lock. So this deletes its keys only if the
+    /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`.
+    ///
+    /// This may delete or keep the wrong key:
+    /// * if the commands of another client take longer than 200 ms, or
+    /// * if another client gets the lock while this reads the nodes, and some of them do not answer.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
@@ -194,28 +197,20 @@ impl Client {
         }
         self.wait_while(IN_TRANSIT, |_| true).await;
         let status = self.inspect(&key).await?;
-        let needs_removal = self.has_harmful_keys(&status);
-        owners.retain(|it| !may_be_new(*it) || needs_removal && !may_hold(&status, *it));
+        let (is_blocked, max_ttl) = (self.is_blocked(&status), self.handle.state.config.max_ttl);
+        let is_in_the_way = |it| is_blocked || status.outlasts(it, max_ttl.as_duration());
+        owners.retain(|it| !may_be_new(*it) || is_in_the_way(*it) && !may_hold(&status, *it));
         owners.into_iter().try_for_each(remove)?;
         self.inspect(&key).await
     }
 
-    /// Whether the keys of a lock keep all clients from getting it, or one of them lasts longer than any lease.
-    fn has_harmful_keys(&self, status: &LockStatus) -> bool {
-        let (nodes, max_ttl) = (self.nodes(), self.handle.state.config.max_ttl.as_duration());
-        let mut free = 0;
-        for (name, stored) in &status.nodes {
-            let Ok(stored) = stored else { continue };
-            if stored.owner.is_none() {
-                free += usize::from(
-                    nodes
-                        .iter()
-                        .any(|it| it.name == *name && it.problem.is_none()),
-                );
-            } else if stored.left.is_none_or(|left| left > max_ttl) {
-                return true;
-            }
-        }
+    /// Whether no client holds a lock, and too few of the nodes that vote are free to grant it.
+    fn is_blocked(&self, status: &LockStatus) -> bool {
+        let is_free = |node: &&NodeStatus| {
+            let stored = status.nodes.iter().find(|(name, _)| *name == node.name);
+            node.problem.is_none() && matches!(stored, Some((_, Ok(it))) if it.owner.is_none())
+        };
+        let free = self.nodes().iter().filter(is_free).count();
         free < self.votes_needed() && !matches!(status.holder, Holder::Held { .. })
     }
 
@@ -509,6 +504,13 @@ impl LockStatus {
         let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
         let without = stored.filter(|it| it.owner.as_deref() != Some(owner));
         without.count() <= self.nodes.len().saturating_sub(needed)
+    }
+
+    /// Whether a key of this owner lasts longer than `span`.
+    fn outlasts(&self, owner: Owner, span: Duration) -> bool {
+        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+        let mut own = stored.filter(|it| it.owner.as_deref() == Some(&owner.text()));
+        own.any(|it| it.left.is_none_or(|left| left > span))
     }
 
     /// The owners on all nodes. Values that are not from quorlock are left out.

@@ -368,7 +368,8 @@ fn unlock_deletes_a_key_that_is_left_on_one_node() {
 /// would still count the vote, and a second client could get the lock too.
 #[test]
 fn unlock_keeps_a_lease_that_blocks_no_client() {
-    let fleet = Fleet::start(3);
+    let fleet = Fleet::start(5);
+    Connection::to(&fleet[4]).order(&["SET", "job", "data of another program"]);
     assert!(put_key(&fleet[0]));
     Connection::to(&fleet[0]).call(&["PEXPIRE", "job", "9000"]);
     let status = block_on(client(&fleet).unlock("job")).unwrap();

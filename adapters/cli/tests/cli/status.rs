@@ -327,6 +327,21 @@ fn unlock_needs_no_votes() {
     assert_eq!(told.code(), 0, "{}", told.stderr);
 }
 
+/// A user who took that key for a failure might delete it by hand.
+#[test]
+fn unlock_says_why_it_leaves_a_key() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    hold_as(&fleet[0], "distant", "a").call(&["PEXPIRE", "key", "9000"]);
+    let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    assert_eq!(told.code(), 0, "{}", told.stderr);
+    assert!(
+        told.stderr.contains("just getting the lock"),
+        "{}",
+        told.stderr
+    );
+}
+
 /// The two other nodes may have the mark of a job, which would block the lock.
 #[test]
 fn unlock_fails_if_it_reaches_only_two_of_four_nodes() {
