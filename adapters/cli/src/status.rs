@@ -96,8 +96,8 @@ async fn ask_nodes(
         .any(|it| it.problem.is_none() && !before.contains(it))
     {
         for (name, answer) in probe().await {
-            // keep an answer to the first probe, because the second one has had less time
-            if !matches!(refusals.get(&name), Some(Ok(_))) {
+            // the second probe has had less time, so its failure must not replace an answer
+            if answer.is_ok() || !matches!(refusals.get(&name), Some(Ok(_))) {
                 refusals.insert(name, answer);
             }
         }
