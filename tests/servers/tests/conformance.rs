@@ -173,16 +173,18 @@ fn the_drop_of_a_client_with_its_own_thread_waits_for_its_releases() {
     let proxy = Proxy::start(server.address());
     proxy.switch_both(Link::Delay(Duration::from_millis(3)));
     let mut admin = Connection::to(&server);
-    for builder in [quorlock_smol::builder(), quorlock_tokio::builder()] {
-        let client = deployed(builder).nodes([proxy.url()]).unwrap().build();
-        let guard = smol::block_on(client.unwrap().lock("k").acquire()).unwrap();
-        admin.order(&["SCRIPT", "FLUSH"]);
-        let began = Instant::now();
-        drop(guard);
+    for builder in [quorlock_smol::builder, quorlock_tokio::builder] {
         // a busy machine may need longer than the drop may take
-        let has_given_up = began.elapsed() >= Duration::from_millis(50);
-        let is_free = admin.call(&["GET", "k"]).value().as_bytes().is_none();
-        assert!(is_free || has_given_up);
+        let is_in_time = |_| {
+            let client = deployed(builder()).nodes([proxy.url()]).unwrap().build();
+            let guard = smol::block_on(client.unwrap().lock("k").acquire()).unwrap();
+            admin.order(&["SCRIPT", "FLUSH"]);
+            let began = Instant::now();
+            drop(guard);
+            began.elapsed() < Duration::from_millis(50)
+        };
+        assert!((0..20).any(is_in_time));
+        assert_eq!(admin.call(&["GET", "k"]).value().as_bytes(), None);
     }
 }
 

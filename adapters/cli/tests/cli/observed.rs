@@ -284,7 +284,9 @@ fn watch_misses_no_holder_while_it_looks_for_a_name() {
     let slow = Proxy::start(fleet[0].address());
     let arguments = ["--wait", "1m", "--json", "key"];
     let watch = Running::start(quorlock_on("watch", &[slow.url()], &arguments));
-    thread::sleep(Duration::from_secs(1));
+    wait_until("it reads the lock", || {
+        (calls(&fleet[0], "pttl") > 0).then_some(())
+    });
     slow.switch_door(Door::Hold);
     let holders = ["a", "b", "c", "d"];
     for digit in holders {
