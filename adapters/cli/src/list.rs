@@ -113,7 +113,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
 async fn scan(observer: &Observer, pattern: &[u8]) -> (BTreeSet<Bytes>, BTreeMap<String, String>) {
     let is_cluster = observer.client.is_cluster();
     let mut answers = observer.ask_all(Duration::MAX, |node| locks_of(node, pattern, is_cluster));
-    // the first number of nodes shows each held lock, and the second each blocked one
+    // We must read a node of each quorum to find all held locks, and a whole quorum to find all blocked ones.
     let mut missing = observer
         .nodes_to_meet_quorum()
         .max(observer.client.votes_needed());

@@ -234,7 +234,7 @@ impl Observer {
         true
     }
 
-    /// Among any this many nodes, at least one belongs to each quorum.
+    /// How many nodes we must ask to reach at least one node of each quorum.
     pub(crate) fn nodes_to_meet_quorum(&self) -> usize {
         let nodes = self.client.nodes().len();
         nodes.saturating_sub(self.client.votes_needed()) + 1

@@ -29,9 +29,10 @@ const IN_TRANSIT: Duration = Duration::from_millis(200);
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
 /// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
-/// The drop blocks for up to 50 ms, until the releases are sent. A client with its own thread uses the rest of that time to wait
-/// for the answers. The client's task then gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for
-/// them, and returns the nodes that have not confirmed.
+/// The drop blocks for up to 50 ms, until the releases are sent. If the runtime
+/// [has its own thread](crate::Runtime::has_own_thread), the drop uses the rest of that time to wait for the answers. The client's
+/// task then gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have
+/// not confirmed.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
@@ -258,8 +259,8 @@ impl Client {
     }
 
     /// Closes the client. Pending requests end with [`AcquireError::Closed`](crate::AcquireError::Closed), and held locks
-    /// are released. Slow nodes have up to `timeout` to confirm the releases. That includes earlier releases, until a minute after
-    /// the end of their leases. So a node that is down may use up the whole `timeout`.
+    /// are released. Slow nodes have up to `timeout` to confirm the releases. The client also waits for earlier releases that a node
+    /// has not confirmed, for up to a minute after the end of their leases. So a node that is down may use up the whole `timeout`.
     ///
     /// If several clones call this, all get the same report, and the first call sets the timeout.
     pub async fn close(&self, timeout: Duration) -> CloseReport {

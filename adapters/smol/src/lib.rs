@@ -36,7 +36,7 @@ pub struct SmolRuntime {
 }
 
 impl SmolRuntime {
-    /// An executor on a new thread. The thread ends when its last client is dropped, with all futures and watches of that client.
+    /// An executor on a new thread. The thread ends after you have dropped its clients, and their futures and watches.
     ///
     /// # Errors
     /// The system has no thread or file descriptor left. Or this process is a fork of one that has called this function.

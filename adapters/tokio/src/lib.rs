@@ -30,7 +30,7 @@ pub struct TokioRuntime {
 }
 
 impl TokioRuntime {
-    /// A runtime on a new thread. The thread ends when its last client is dropped, with all futures and watches of that client.
+    /// A runtime on a new thread. The thread ends after you have dropped its clients, and their futures and watches.
     ///
     /// # Errors
     /// The system has no thread or file descriptor left.
