@@ -10,7 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal, Request, Timer};
+use quorlock_driver::{
+    AcquireError, Client, Guard, KeysError, LostCause, Problem, Refusal, Request, Timer,
+};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -123,7 +125,8 @@ impl MultiRequest {
     /// Tries for up to `patience`; see [`Request::acquire_within`].
     ///
     /// # Errors
-    /// The error of the part that was refused last; see [`AcquireError`].
+    /// The error of the part that was refused last; see [`AcquireError`]. If its nodes were silent for less than a second, and
+    /// another owner has held a part earlier, the error of that part.
     pub async fn acquire_within(self, patience: Duration) -> Result<MultiGuard, AcquireError> {
         self.wait(Some(patience)).await
     }
@@ -177,6 +180,8 @@ struct PendingParts {
     client: Client,
     requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
+    /// The last error of a part that another owner has held.
+    contended: Option<AcquireError>,
 }
 
 struct PendingPart {
@@ -219,6 +224,7 @@ impl PendingParts {
             requested: client.now(),
             client,
             timer: None,
+            contended: None,
         })
     }
 
@@ -257,6 +263,9 @@ impl PendingParts {
                 }
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
+                    if matches!(error, AcquireError::Contended { .. }) {
+                        self.contended = Some(error.clone());
+                    }
                     part.state = PartState::Refused(error);
                     self.locks.handle_refused(now, index, refused);
                     return true;
@@ -296,7 +305,9 @@ impl PendingParts {
             }
             PartStep::Failed { part } => {
                 let waited = self.waited();
-                Some(Err(self.parts.get_mut(part)?.failed(waited)))
+                let error = self.parts.get_mut(part)?.failed(waited);
+                let earlier = self.contended.take().filter(|_| had_no_time(&error));
+                Some(Err(earlier.unwrap_or(error).with_waited(waited)))
             }
             PartStep::GiveBack { part } => {
                 self.parts.get_mut(part)?.state = PartState::Idle;
@@ -310,7 +321,7 @@ impl PendingPart {
     /// The error of a failed acquisition, because of this part.
     fn failed(&mut self, waited: Duration) -> AcquireError {
         match core::mem::replace(&mut self.state, PartState::Idle) {
-            PartState::Refused(error) => error.with_waited(waited),
+            PartState::Refused(error) => error,
             // the part was released because the time was over
             PartState::Asked(_) | PartState::Granted(_) | PartState::Idle => {
                 match self.request.refusal(waited) {
@@ -320,6 +331,12 @@ impl PendingPart {
             }
         }
     }
+}
+
+/// Whether a request has failed only because healthy nodes may have had too little time to answer.
+fn had_no_time(error: &AcquireError) -> bool {
+    matches!(error, AcquireError::Unreachable { refusal }
+        if refusal.waited < PATIENCE && refusal.problems.iter().all(|(_, it)| *it == Problem::Silent))
 }
 
 /// Tries for the time that is left. For [`Request::acquire_within`], zero means a single try, which has no deadline and waits for
