@@ -13,9 +13,12 @@
 //! ```
 //!
 //! A single try rarely wins a lock that has waiters, and never wins against a fair queue. So once the caller has got the part
-//! that it waited for, it keeps that part and waits a short time for each later part, one after the other. It asks for the
-//! earlier parts with a single try. If one of those is refused, it releases all parts and waits for the first part. So if two
-//! callers have taken each other's lock, the one with the earlier part goes on.
+//! that it waited for, it keeps that part and waits a short time for each later part that is busy, one after the other. It asks
+//! for the earlier parts with a single try. If one of those is refused, it releases all parts and waits for the first part. So if
+//! two callers have taken each other's lock, the one with the earlier part goes on.
+//!
+//! The caller asks for all later parts at the same time: it waits for the last one, and tries the others. If one of them is
+//! refused, it releases the parts behind that one, and waits for it. So free parts cost no round trips of their own.
 //!
 //! This can't deadlock, even if callers order their parts differently: a caller holds nothing while it waits, or only for a short
 //! time. (Of the four conditions in Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed
@@ -35,6 +38,8 @@
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
 
+use core::cmp::Ordering;
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -93,6 +98,8 @@ pub struct AllOrNothing {
     /// The state of the random number generator.
     random: u64,
     parts: Vec<Standing>,
+    /// The later parts that the caller is trying in this round. It waits for the part right behind them.
+    tried: Range<usize>,
     phase: OverallState,
     /// How many times all parts were released.
     retreats: u32,
@@ -181,6 +188,7 @@ impl AllOrNothing {
             try_took: Duration::ZERO,
             random: seed,
             parts: vec![Standing::Idle; parts],
+            tried: 0..0,
             phase: OverallState::Over,
             retreats: 0,
             steps: VecDeque::new(),
@@ -211,6 +219,12 @@ impl AllOrNothing {
             return;
         }
         self.set(part, Standing::Idle);
+        if refused == Refused::ForNow && self.tried.contains(&part) {
+            self.give_back_from(part);
+            self.tried.end = part;
+            self.phase = OverallState::Gathering { since: self.now };
+            return self.ask(part, self.short_wait());
+        }
         let waited_for = self.phase == OverallState::Waiting { part };
         let is_final = match refused {
             Refused::ForGood => true,
@@ -318,21 +332,30 @@ impl AllOrNothing {
         if !matches!(self.phase, OverallState::Gathering { .. }) || self.waits_for_others() {
             self.phase = OverallState::Gathering { since: self.now };
         }
-        let until = self.due().filter(|_| self.waits_for_others());
-        let next = self.after_granted();
-        let needs_first_part = self.wait == Wait::Try && next == 0;
-        for part in 0..self.parts.len() {
-            if part > next && (until.is_some() || needs_first_part) {
-                break;
-            }
-            let wait = match until {
-                Some(until) if part == next => Wait::Until(until),
-                Some(_) | None => Wait::Try,
+        let last = self.parts.len() - 1;
+        let waited_for = self.tried.end;
+        if self.waits_for_others()
+            && self.standing(waited_for) == Standing::Granted
+            && waited_for < last
+        {
+            self.tried = waited_for + 1..last;
+        }
+        let needs_first_part = self.wait == Wait::Try && self.after_granted() == 0;
+        for part in 0..=last {
+            let wait = match part.cmp(&self.tried.end) {
+                Ordering::Equal if self.waits_for_others() => self.short_wait(),
+                Ordering::Greater if self.waits_for_others() || needs_first_part => break,
+                Ordering::Equal | Ordering::Greater | Ordering::Less => Wait::Try,
             };
             if self.standing(part) == Standing::Idle {
                 self.ask(part, wait);
             }
         }
+    }
+
+    /// How long the caller waits for a part while it holds others.
+    fn short_wait(&self) -> Wait {
+        self.due().map_or(Wait::Try, Wait::Until)
     }
 
     /// The part after the last granted one.
@@ -343,6 +366,7 @@ impl AllOrNothing {
 
     fn wait_for(&mut self, part: usize) {
         self.phase = OverallState::Waiting { part };
+        self.tried = part..part;
         self.ask(part, self.wait);
     }
 
@@ -353,13 +377,9 @@ impl AllOrNothing {
 
     /// Releases all parts because this one was refused. Then waits for it or for the first part, or fails.
     fn retreat(&mut self, part: usize, is_final: bool) {
-        let starts_over = self.retreats > 0 && part < self.after_granted();
-        for other in 0..self.parts.len() {
-            if self.standing(other) != Standing::Idle {
-                self.set(other, Standing::Idle);
-                self.steps.push_back(PartStep::GiveBack { part: other });
-            }
-        }
+        let starts_over =
+            self.retreats > 0 && part < self.after_granted() && !self.tried.contains(&part);
+        self.give_back_from(0);
         if is_final || self.is_late() {
             self.end(PartStep::Failed { part });
             return;
@@ -386,6 +406,16 @@ impl AllOrNothing {
                 next,
                 until,
             };
+        }
+    }
+
+    /// Releases or cancels the parts from the `first` one on.
+    fn give_back_from(&mut self, first: usize) {
+        for part in first..self.parts.len() {
+            if self.standing(part) != Standing::Idle {
+                self.set(part, Standing::Idle);
+                self.steps.push_back(PartStep::GiveBack { part });
+            }
         }
     }
 

@@ -53,7 +53,7 @@ where
 /// A request that may wait tries all parts at once. If one is refused, it releases the others before it waits for that one. So two
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
-/// others, in an order that all clients share. That time is up to 125 ms for each part, and grows to a second with further
+/// others, in an order that all clients share. That time is up to 125 ms for each busy part, and grows to a second with further
 /// refusals. It starts longer if the first try was slow, and doubles whenever a single try gets no answer in time. The first try
 /// has one second. No try gets more than half of the time that is left.
 ///

@@ -85,6 +85,34 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
     assert_eq!(orders(&mut locks), [PartStep::Acquired]);
 }
 
+/// If it kept a later part while it waits, two callers could wait for each other.
+#[test]
+fn later_parts_are_asked_together_and_given_back_behind_a_busy_one() {
+    let mut locks = locks(5, Wait::Forever);
+    locks.handle_refused(at(1), 0, Refused::ForNow);
+    orders(&mut locks);
+    let until = |locks: &AllOrNothing| Wait::Until(locks.poll_timeout().unwrap());
+    let tries = |part| ask(part, Wait::Try);
+
+    locks.handle_granted(at(10), 0);
+    let asked = orders(&mut locks);
+    assert_eq!(asked, [tries(1), tries(2), tries(3), ask(4, until(&locks))]);
+    locks.handle_granted(at(11), 1);
+    locks.handle_granted(at(11), 3);
+    locks.handle_refused(at(12), 2, Refused::ForNow);
+    let asked = orders(&mut locks);
+    assert_eq!(asked, [give_back(3), give_back(4), ask(2, until(&locks))]);
+
+    locks.handle_granted(at(20), 2);
+    let asked = orders(&mut locks);
+    assert_eq!(asked, [tries(3), ask(4, until(&locks))]);
+    // the nodes of part 3 may be frozen, so the caller holds nothing while it waits for them
+    locks.handle_granted(at(21), 4);
+    locks.handle_timeout(at(1_000));
+    locks.handle_timeout(at(2_000));
+    assert_eq!(orders(&mut locks).last(), Some(&ask(3, Wait::Forever)));
+}
+
 /// Other callers can't get the first part while this one waits for the second.
 #[test]
 fn a_busy_part_is_waited_for_longer_after_each_refusal() {

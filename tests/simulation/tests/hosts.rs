@@ -647,6 +647,37 @@ fn a_fair_queue_still_grants_if_requests_come_faster_than_they_are_served() {
     assert!(granted > 400, "{granted} grants");
 }
 
+/// One round trip for each part would take 15 s, and the request would hold the earlier parts all that time.
+#[test]
+fn a_few_busy_parts_do_not_slow_down_the_free_ones() {
+    let world = Hosts::new(1, 0).distant(&[150]);
+    let [client, other] = connected::<2>(&world);
+    let keys: Vec<_> = (0..100).map(|it| format!("{{batch}}{it:02}")).collect();
+    let busy = [0, 40].map(|it| world.run(other.lock(&keys[it]).acquire()).unwrap());
+    let request = MultiRequest::new(keys.iter().map(|key| client.lock(key)));
+    let acquiring = world.spawn(request.acquire_within(SECOND * 5));
+    for guard in busy {
+        pass(&world, SECOND / 2);
+        drop(guard);
+    }
+    assert_eq!(world.run(acquiring).unwrap().parts().len(), 100);
+}
+
+/// The last wait for a part may be shorter than a round trip. That must not look like an outage.
+#[test]
+fn a_request_for_busy_parts_does_not_blame_healthy_nodes() {
+    let world = Hosts::new(2, 0).distant(&[2, 250]);
+    let ([near, far], [holder, _]) = (client_for_each_node(&world), client_for_each_node(&world));
+    let guard = world.run(holder.lock("a").acquire()).unwrap();
+    pass(&world, SECOND * 5);
+    let both = MultiRequest::new([near.shard("1").lock("a"), far.shard("2").lock("b")]);
+    let acquiring = world.spawn(both.acquire_within(SECOND * 3));
+    pass(&world, SECOND * 3 - SECOND / 10);
+    drop(guard);
+    let error = world.run(acquiring).unwrap_err();
+    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+}
+
 /// Each transfer needs two of five accounts, which are two locks. If both were only tried, the transfers would refuse each other.
 #[test]
 fn transfers_between_a_few_accounts_are_granted() {
