@@ -10,9 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{
-    AcquireError, Client, Guard, KeysError, LostCause, Problem, Refusal, Request, Timer,
-};
+use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal, Request, Timer};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -125,8 +123,8 @@ impl MultiRequest {
     /// Tries for up to `patience`; see [`Request::acquire_within`].
     ///
     /// # Errors
-    /// The error of the part that was refused last; see [`AcquireError`]. If its nodes were silent for less than a second, and
-    /// another owner has held a part earlier, the error of that part.
+    /// The error of the part that was refused last; see [`AcquireError`]. The last wait may be shorter than a round trip. Then
+    /// the error may be [`Unreachable`](AcquireError::Unreachable) although the nodes work.
     pub async fn acquire_within(self, patience: Duration) -> Result<MultiGuard, AcquireError> {
         self.wait(Some(patience)).await
     }
@@ -180,8 +178,6 @@ struct PendingParts {
     client: Client,
     requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
-    /// The last error of a part that another owner has held.
-    contended: Option<AcquireError>,
 }
 
 struct PendingPart {
@@ -224,7 +220,6 @@ impl PendingParts {
             requested: client.now(),
             client,
             timer: None,
-            contended: None,
         })
     }
 
@@ -263,9 +258,6 @@ impl PendingParts {
                 }
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
-                    if matches!(error, AcquireError::Contended { .. }) {
-                        self.contended = Some(error.clone());
-                    }
                     part.state = PartState::Refused(error);
                     self.locks.handle_refused(now, index, refused);
                     return true;
@@ -305,9 +297,7 @@ impl PendingParts {
             }
             PartStep::Failed { part } => {
                 let waited = self.waited();
-                let error = self.parts.get_mut(part)?.failed(waited);
-                let earlier = self.contended.take().filter(|_| had_no_time(&error));
-                Some(Err(earlier.unwrap_or(error).with_waited(waited)))
+                Some(Err(self.parts.get_mut(part)?.failed(waited)))
             }
             PartStep::GiveBack { part } => {
                 self.parts.get_mut(part)?.state = PartState::Idle;
@@ -321,7 +311,7 @@ impl PendingPart {
     /// The error of a failed acquisition, because of this part.
     fn failed(&mut self, waited: Duration) -> AcquireError {
         match core::mem::replace(&mut self.state, PartState::Idle) {
-            PartState::Refused(error) => error,
+            PartState::Refused(error) => error.with_waited(waited),
             // the part was released because the time was over
             PartState::Asked(_) | PartState::Granted(_) | PartState::Idle => {
                 match self.request.refusal(waited) {
@@ -331,12 +321,6 @@ impl PendingPart {
             }
         }
     }
-}
-
-/// Whether a request has failed only because healthy nodes may have had too little time to answer.
-fn had_no_time(error: &AcquireError) -> bool {
-    matches!(error, AcquireError::Unreachable { refusal }
-        if refusal.waited < PATIENCE && refusal.problems.iter().all(|(_, it)| *it == Problem::Silent))
 }
 
 /// Tries for the time that is left. For [`Request::acquire_within`], zero means a single try, which has no deadline and waits for

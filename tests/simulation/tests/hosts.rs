@@ -663,21 +663,6 @@ fn a_few_busy_parts_do_not_slow_down_the_free_ones() {
     assert_eq!(world.run(acquiring).unwrap().parts().len(), 100);
 }
 
-/// The last wait for a part may be shorter than a round trip. That must not look like an outage.
-#[test]
-fn a_request_for_busy_parts_does_not_blame_healthy_nodes() {
-    let world = Hosts::new(2, 0).distant(&[2, 250]);
-    let ([near, far], [holder, _]) = (client_for_each_node(&world), client_for_each_node(&world));
-    let guard = world.run(holder.lock("a").acquire()).unwrap();
-    pass(&world, SECOND * 5);
-    let both = MultiRequest::new([near.shard("1").lock("a"), far.shard("2").lock("b")]);
-    let acquiring = world.spawn(both.acquire_within(SECOND * 3));
-    pass(&world, SECOND * 3 - SECOND / 10);
-    drop(guard);
-    let error = world.run(acquiring).unwrap_err();
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
-}
-
 /// Each transfer needs two of five accounts, which are two locks. If both were only tried, the transfers would refuse each other.
 #[test]
 fn transfers_between_a_few_accounts_are_granted() {
