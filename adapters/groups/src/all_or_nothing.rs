@@ -17,8 +17,9 @@
 //! for the earlier parts with a single try. If one of those is refused, it releases all parts and waits for the first part. So if
 //! two callers have taken each other's lock, the one with the earlier part goes on.
 //!
-//! The caller asks for all later parts at the same time: it waits for the last one, and tries the others. If one of them is
-//! refused, it releases the parts behind that one, and waits for it. So free parts cost no round trips of their own.
+//! The caller asks for the later parts in batches, to save round trips. It tries the parts of a batch once, and waits only for the
+//! last one: while it waits for a part, it must hold no later one. If a try is refused, the caller releases the parts after that
+//! one, and waits for it. Batches grow while their parts are free.
 //!
 //! This can't deadlock, even if callers order their parts differently: a caller holds nothing while it waits, or only for a short
 //! time. (Of the four conditions in Coffman, Elphick and Shoshani, "System deadlocks", 1971, it avoids "hold and wait". A fixed
@@ -62,6 +63,9 @@ const FULL_PATIENCE_AFTER: u32 = 4;
 /// of them.
 const TRY_EVERY: u32 = 5;
 
+/// If all parts of a batch were free, the next batch is about this many times as large.
+const GROWTH: usize = 4;
+
 /// An acquisition of several locks, all or none. The locks are its parts, numbered from 0. All callers should number their locks
 /// in the same order; otherwise they can hold each other up for a long time.
 ///
@@ -98,7 +102,7 @@ pub struct AllOrNothing {
     /// The state of the random number generator.
     random: u64,
     parts: Vec<Standing>,
-    /// The later parts that the caller is trying in this round. It waits for the part right behind them.
+    /// The parts of the present batch that the caller tries once. It waits for the part at the `end` of this range.
     tried: Range<usize>,
     phase: OverallState,
     /// How many times all parts were released.
@@ -175,7 +179,8 @@ impl AllOrNothing {
     /// least 1 ms, and doubles each time that a single try gets no answer.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
-    /// waits for up to the whole patience. If a try was slow, it waits for up to twice that time from the start. With
+    /// waits for up to the whole patience. But it always waits for about twice as long as its last try has taken, if
+    /// the patience allows that. With
     /// [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
@@ -333,12 +338,11 @@ impl AllOrNothing {
             self.phase = OverallState::Gathering { since: self.now };
         }
         let last = self.parts.len() - 1;
-        let waited_for = self.tried.end;
-        if self.waits_for_others()
-            && self.standing(waited_for) == Standing::Granted
-            && waited_for < last
-        {
-            self.tried = waited_for + 1..last;
+        let (first, waited_for) = (self.tried.start, self.tried.end);
+        let has_all_so_far = (first..=waited_for).all(|it| self.standing(it) == Standing::Granted);
+        if self.waits_for_others() && has_all_so_far && waited_for < last {
+            let count = 1 + self.tried.len() * GROWTH;
+            self.tried = waited_for + 1..last.min(waited_for + 1 + count);
         }
         let needs_first_part = self.wait == Wait::Try && self.after_granted() == 0;
         for part in 0..=last {

@@ -52,7 +52,7 @@ where
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
 /// others, in an order that all clients share. That time is up to 125 ms for each busy part, and grows to a second with further
-/// refusals. It starts longer if the first try was slow, and doubles whenever a single try gets no answer in time. The first try
+/// refusals. A slow first try makes it longer too. It doubles whenever a single try gets no answer in time. The first try
 /// has one second. No try gets more than half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes

@@ -87,30 +87,37 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
 
 /// If it kept a later part while it waits, two callers could wait for each other.
 #[test]
-fn later_parts_are_asked_together_and_given_back_behind_a_busy_one() {
-    let mut locks = locks(5, Wait::Forever);
+fn later_parts_are_asked_in_batches_and_given_back_after_a_busy_one() {
+    let mut locks = locks(7, Wait::Forever);
     locks.handle_refused(at(1), 0, Refused::ForNow);
     orders(&mut locks);
-    let until = |locks: &AllOrNothing| Wait::Until(locks.poll_timeout().unwrap());
+    let waits = |part, locks: &AllOrNothing| ask(part, Wait::Until(locks.poll_timeout().unwrap()));
     let tries = |part| ask(part, Wait::Try);
 
     locks.handle_granted(at(10), 0);
-    let asked = orders(&mut locks);
-    assert_eq!(asked, [tries(1), tries(2), tries(3), ask(4, until(&locks))]);
+    assert_eq!(orders(&mut locks), [tries(1), waits(2, &locks)]);
     locks.handle_granted(at(11), 1);
-    locks.handle_granted(at(11), 3);
-    locks.handle_refused(at(12), 2, Refused::ForNow);
+    locks.handle_granted(at(11), 2);
     let asked = orders(&mut locks);
-    assert_eq!(asked, [give_back(3), give_back(4), ask(2, until(&locks))]);
+    assert_eq!(asked, [tries(3), tries(4), tries(5), waits(6, &locks)]);
+    locks.handle_granted(at(12), 5);
+    locks.handle_refused(at(12), 4, Refused::ForNow);
+    let asked = orders(&mut locks);
+    assert_eq!(asked, [give_back(5), give_back(6), waits(4, &locks)]);
 
-    locks.handle_granted(at(20), 2);
-    let asked = orders(&mut locks);
-    assert_eq!(asked, [tries(3), ask(4, until(&locks))]);
-    // the nodes of part 3 may be frozen, so the caller holds nothing while it waits for them
-    locks.handle_granted(at(21), 4);
+    // part 3 is far away, so its refusal comes last; the caller must still join its queue
+    locks.handle_granted(at(20), 4);
+    assert_eq!(orders(&mut locks), []);
+    locks.handle_refused(at(90), 3, Refused::ForNow);
+    assert_eq!(orders(&mut locks), [give_back(4), waits(3, &locks)]);
+
+    // the nodes of part 4 may be frozen, so the caller holds nothing while it waits for them
+    locks.handle_granted(at(100), 3);
+    assert_eq!(orders(&mut locks), [tries(4), waits(5, &locks)]);
+    locks.handle_granted(at(101), 5);
     locks.handle_timeout(at(1_000));
     locks.handle_timeout(at(2_000));
-    assert_eq!(orders(&mut locks).last(), Some(&ask(3, Wait::Forever)));
+    assert_eq!(orders(&mut locks).last(), Some(&ask(4, Wait::Forever)));
 }
 
 /// Other callers can't get the first part while this one waits for the second.
