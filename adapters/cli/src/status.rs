@@ -73,7 +73,8 @@ async fn ask_nodes(
         let Some(key) = key else { return Ok(()) };
         let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
         if unlock {
-            (status, kept) = take_away(&observer, &key, &status, left).await?;
+            let max_ttl = args.nodes.max_ttl.as_duration();
+            (status, kept) = take_away(&observer, &key, &status, max_ttl, left).await?;
         }
         // a redirect may have led to a new node
         nodes = client.nodes();
@@ -145,6 +146,7 @@ async fn take_away(
     observer: &Observer,
     key: &Bytes,
     former: &LockStatus,
+    max_ttl: Duration,
     left: impl Fn() -> Duration,
 ) -> Result<(LockStatus, Option<&'static str>), Failed> {
     let status = observer
@@ -164,9 +166,13 @@ async fn take_away(
         Holder::Held { owner, .. } => stored.owner.as_ref() == Some(owner),
         Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
     };
+    // whether the client has left this key on purpose
     let was_spared = |stored: &StoredLock| {
-        let may_hold = |owner: &Bytes| former.may_be_held_by(owner, observer.client.votes_needed());
-        stored.left.is_some() && !stored.is_mark() && !stored.owner.as_ref().is_some_and(may_hold)
+        let needed = observer.client.votes_needed();
+        let may_be_new =
+            |it: &Bytes| Owner::from_text(it).is_some() && !former.may_be_held_by(it, needed);
+        let is_lease = !stored.is_mark() && stored.left.is_some_and(|left| left <= max_ttl);
+        is_lease && stored.owner.as_ref().is_some_and(may_be_new)
     };
     for (name, stored) in &status.nodes {
         let has_refused = kept.is_none()

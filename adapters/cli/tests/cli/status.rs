@@ -332,14 +332,16 @@ fn unlock_needs_no_votes() {
 fn unlock_says_why_it_leaves_a_key() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);
-    hold_as(&fleet[0], "distant", "a").call(&["PEXPIRE", "key", "9000"]);
-    let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
-    assert_eq!(told.code(), 0, "{}", told.stderr);
-    assert!(
-        told.stderr.contains("just getting the lock"),
-        "{}",
-        told.stderr
-    );
+    let assert_reason = |reason| {
+        let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+        assert_eq!(told.code(), 0, "{}", told.stderr);
+        assert!(told.stderr.contains(reason), "{}", told.stderr);
+    };
+    let mut node = hold_as(&fleet[0], "distant", "a");
+    node.call(&["PEXPIRE", "key", "9000"]);
+    assert_reason("just getting the lock");
+    node.order(&["SET", "key", "data of another program", "PX", "9000"]);
+    assert_reason("may still have the key");
 }
 
 /// The two other nodes may have the mark of a job, which would block the lock.
