@@ -11,11 +11,12 @@ use super::context::Context;
 use super::history::History;
 use super::release::PendingRelease;
 use super::round::Round;
+use super::split_vote::is_young;
 use crate::keys::Keys;
 use crate::nodes::id::NodeSet;
 use crate::nodes::problem::Problem;
 use crate::owner::Owner;
-use crate::time::Instant;
+use crate::time::{Instant, Ttl};
 
 /// An attempt to take over a detached lock.
 #[derive(Clone, Copy)]
@@ -63,9 +64,11 @@ pub(super) const fn needs_more_answers(round: &Round) -> bool {
         && !round.group.suffices_without(may_refuse)
 }
 
-/// Whether a round has got some nodes, but another owner has the key on a node with a lower number.
-pub(super) fn has_lost_tie_break(history: &History, round: &Round) -> bool {
-    let taken = history.refusers(round, |it| matches!(it.problem, Problem::Held(_)));
+/// Whether a round has got some nodes, but another adoption seems to have a node with a lower number. `ttl` is the lease.
+pub(super) fn has_lost_tie_break(history: &History, round: &Round, ttl: Ttl) -> bool {
+    let is_rival =
+        |problem: &Problem| matches!(problem, Problem::Held(left) if is_young(*left, ttl));
+    let taken = history.refusers(round, |it| is_rival(&it.problem));
     let firsts = round.granted.iter().next().zip(taken.iter().next());
     firsts.is_some_and(|(ours, taken)| taken < ours)
 }

@@ -231,16 +231,21 @@ fn needs_slow_nodes(request: &AcquireRequest, history: &History, round: &Round) 
     request.wait == Wait::Try && has_only_old_keys(history, round, request.ttl)
 }
 
-/// Whether other owners block nodes of a round, and none of their keys is *young*: set or renewed within twice [`SLOW_NODE`]. A
-/// young key need not be a rival's: it may belong to another single try that waits for a slow node. If single tries waited behind
-/// each other, a series of them could block a free lock without end.
+/// Whether other owners block nodes of a round, and none of their keys [is young](is_young). A young key need not be a rival's: it
+/// may belong to another single try that waits for a slow node. If single tries waited behind each other, a series of them could
+/// block a free lock without end.
 fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
-    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
     let is_old = |node| match history.refusals.of(node).map(|it| &it.problem) {
-        Some(Problem::Held(left)) => left.is_none_or(|left| !young.contains(&left)),
+        Some(Problem::Held(left)) => !is_young(*left, ttl),
         _ => false,
     };
     !round.blocked_on().is_empty() && round.blocked_on().iter().all(is_old)
+}
+
+/// Whether a key with this much time `left` was set or renewed within twice [`SLOW_NODE`], if its lease is `ttl`.
+pub(super) fn is_young(left: Option<Duration>, ttl: Ttl) -> bool {
+    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
+    left.is_some_and(|left| young.contains(&left))
 }
 
 #[cfg(test)]

@@ -72,9 +72,11 @@ impl Acquisition {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
         }
-        if self.request.adopts.is_some() && adoption::has_lost_tie_break(self.history(), &round) {
+        if self.request.adopts.is_some()
+            && adoption::has_lost_tie_break(self.history(), &round, self.request.ttl)
+        {
             // The other adoption needs a round to take the nodes that we have given back. The pause is random, because both
-            // adoptions lose the tie-break if a third owner has left a key on the first node.
+            // adoptions lose the tie-break if a third owner has a young key on the first node.
             let least = (cx.round_took * 2).min(MUTE_AFTER);
             at = at.max(cx.now + least + cx.random.up_to(least));
         }

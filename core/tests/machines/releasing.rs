@@ -1460,11 +1460,12 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
 /// Each of two clients is near one node. If both asked again at once, each would always find the key of the other on the far node.
 #[test]
 fn an_adoption_without_the_first_node_lets_its_rival_go_first() {
-    for (near, asks_at_once) in [(1, true), (2, false)] {
+    // a node without a key, or with an old one, does not break the tie
+    let (free, old) = (|| Said::HeldByOther(None), || held(TTL / 2));
+    for (first, near, asks_at_once) in [(free(), 1, true), (old(), 1, true), (free(), 2, false)] {
         let mut world = World::new(3);
         let (_, command) = adopt(&mut world, other_owner());
-        // a node without a key does not break the tie
-        world.answer(0, &command, both(Said::Missing, Said::HeldByOther(None)));
+        world.answer(0, &command, both(Said::Missing, first));
         world.answer(near, &command, both(Said::Done, Said::Done));
         world.run_to(70);
         world.answer(3 - near, &command, both(Said::HeldByOther(None), held(TTL)));
