@@ -1461,7 +1461,7 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
 #[test]
 fn an_adoption_without_the_first_node_lets_its_rival_go_first() {
     // a node without a key, or with an old one, does not break the tie
-    let (free, old) = (|| Said::HeldByOther(None), || held(TTL / 2));
+    let (free, old) = (|| Said::HeldByOther(None), || held(TTL / 10));
     for (first, near, asks_at_once) in [(free(), 1, true), (old(), 1, true), (free(), 2, false)] {
         let mut world = World::new(3);
         let (_, command) = adopt(&mut world, other_owner());
