@@ -201,6 +201,9 @@ impl Client {
         let (is_blocked, max_ttl) = (self.is_blocked(&status), self.handle.state.config.max_ttl);
         let is_in_the_way = |it| is_blocked || status.outlasts(it, max_ttl.as_duration());
         owners.retain(|it| !may_be_new(*it) || is_in_the_way(*it) && !may_hold(&status, *it));
+        if owners.is_empty() {
+            return Ok(status);
+        }
         owners.into_iter().try_for_each(remove)?;
         self.inspect(&key).await
     }
@@ -502,22 +505,28 @@ impl LockStatus {
     /// [`Client::votes_needed`].
     #[must_use]
     pub fn may_be_held_by(&self, owner: &[u8], needed: usize) -> bool {
-        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let without = stored.filter(|it| it.owner.as_deref() != Some(owner));
+        let without = self
+            .stored()
+            .filter(|it| it.owner.as_deref() != Some(owner));
         without.count() <= self.nodes.len().saturating_sub(needed)
+    }
+
+    /// The answers of the nodes that could be read.
+    fn stored(&self) -> impl Iterator<Item = &StoredLock> {
+        self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok())
     }
 
     /// Whether a key of this owner lasts longer than `span`.
     fn outlasts(&self, owner: Owner, span: Duration) -> bool {
-        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let mut own = stored.filter(|it| it.owner.as_deref() == Some(&owner.text()));
+        let mut own = self
+            .stored()
+            .filter(|it| it.owner.as_deref() == Some(&owner.text()));
         own.any(|it| it.left.is_none_or(|left| left > span))
     }
 
     /// The owners on all nodes. Values that are not from quorlock are left out.
     fn owners(&self) -> HashSet<Owner> {
-        let stored = self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
-        stored
+        self.stored()
             .filter_map(|it| Owner::from_text(it.owner.as_ref()?))
             .collect()
     }
