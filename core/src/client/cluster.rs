@@ -15,7 +15,7 @@ use super::CoreClient;
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::{Redirect, RedirectTarget};
 use crate::cluster::slots::SlotMap;
-use crate::cluster::slots_reply::{self, SlotsReply};
+use crate::cluster::slots_reply::{self, SlotRange, SlotsReply};
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::nodes::NodeState;
 use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
@@ -227,7 +227,7 @@ impl CoreClient {
         if !is_old {
             cluster.due = Instant::NEVER;
         }
-        let map = self.find_primaries(&reply);
+        let map = self.find_primaries(reply.ranges);
         let primaries = map.nodes();
         let mut whole = map.is_whole();
         if !primaries.is_empty() {
@@ -268,22 +268,19 @@ impl CoreClient {
         }
     }
 
-    /// Adds the primaries of a reply to the nodes, and returns its map. If they do not fit, drops the seeds without slots first.
-    fn find_primaries(&mut self, reply: &SlotsReply) -> SlotMap {
-        let named: BTreeSet<_> = reply
-            .ranges
-            .iter()
-            .filter_map(|it| it.primary.as_ref())
-            .collect();
+    /// Adds the primaries of these ranges to the nodes, and returns their map. If they do not fit, drops the seeds without slots
+    /// first.
+    fn find_primaries(&mut self, ranges: Vec<SlotRange>) -> SlotMap {
+        let named: BTreeSet<_> = ranges.iter().filter_map(|it| it.primary.as_ref()).collect();
         let is_other = |node: &NodeId| self.endpoint(*node).is_none_or(|it| !named.contains(it));
         let others: NodeSet = self.nodes().iter().filter(is_other).collect();
         if named.len() + others.len() > MAX_NODES {
             self.retire(others.difference(self.cluster.primaries));
         }
         let mut map = SlotMap::new();
-        for range in &reply.ranges {
-            let primary = match &range.primary {
-                Some(endpoint) => self.find(endpoint.clone()),
+        for range in ranges {
+            let primary = match range.primary {
+                Some(endpoint) => self.find(endpoint),
                 // the client may still reach that primary
                 None => self.locks.cx.topology.primary(range.first),
             };

@@ -67,18 +67,18 @@ impl Acquisition {
         } else {
             cx.now + self.pause(cx, blocked_on, reason)
         };
+        let two_rounds = (cx.round_took * 2).min(MUTE_AFTER);
         let rival_goes_on = self.has_met_rival() && !blocked_on.is_empty();
         if self.waiter_id().is_none() && rival_goes_on && cx.round_took > SAME_TIME {
             // a distant rival needs about a round to take the nodes that we have released
-            at = at.max(cx.now + cx.random.jitter((cx.round_took * 2).min(MUTE_AFTER)));
+            at = at.max(cx.now + cx.random.jitter(two_rounds));
         }
         if self.request.adopts.is_some()
             && adoption::has_lost_tie_break(self.history(), &round, self.request.ttl)
         {
             // The other adoption needs a round to take the nodes that we have given back. The pause is random, because both
             // adoptions lose the tie-break if a third owner has a young key on the first node.
-            let least = (cx.round_took * 2).min(MUTE_AFTER);
-            at = at.max(cx.now + least + cx.random.up_to(least));
+            at = at.max(cx.now + two_rounds + cx.random.up_to(two_rounds));
         }
         let is_next = self.waiter_id().is_some() && !round.freed.is_empty();
         if is_next && self.could_win_without(cx, blocked_on) {
