@@ -49,6 +49,8 @@ struct Reading {
 /// What `watch` has printed last.
 #[derive(Default)]
 struct Printed {
+    /// Whether the output goes to a terminal, where each reading replaces the last line.
+    is_live: bool,
     /// The state without the name of the holder: two clients may have the same name, and a name may be found late.
     state: String,
     /// When that state began.
@@ -91,7 +93,11 @@ async fn print(
     mut observer: Observer,
     mut receiver: Receiver<Reading>,
 ) -> Result<Exit, Failed> {
-    let (mut out, mut printed, mut readings) = (io::stdout(), Printed::default(), Vec::new());
+    let (mut out, mut readings) = (io::stdout(), Vec::new());
+    let mut printed = Printed {
+        is_live: out.is_terminal() && !args.ask.json,
+        ..Printed::default()
+    };
     let mut ask_at = Instant::now();
     while !is_closed(&out) && receiver.recv_many(&mut readings, BACKLOG).await > 0 {
         let (asked, locks) = (Instant::now(), readings.iter().map(|it| &it.status));
@@ -109,13 +115,12 @@ async fn print(
 impl Printed {
     /// The text to print for a reading, which `lock` describes.
     fn next(&mut self, args: &LockArgs, reading: &Reading, lock: Holding) -> String {
-        let is_live = io::stdout().is_terminal() && !args.ask.json;
         let mut text = String::new();
         let state = Holding::new(&reading.status.holder, None).state;
         let is_new = state != self.state;
         self.state = state;
         if is_new {
-            if is_live && !self.line.is_empty() {
+            if self.is_live && !self.line.is_empty() {
                 // keeps the previous state as a line of its own, without the remaining time
                 text = format!("{CLEAR}{}\n", self.line);
             }
@@ -126,7 +131,7 @@ impl Printed {
             }
         }
         self.line = printable(&format!("{} {}", self.since, lock.state));
-        if is_live {
+        if self.is_live {
             let columns = tcgetwinsize(io::stdout()).map_or(0, |size| size.ws_col);
             let columns = if columns == 0 { COLUMNS } else { columns };
             let shown = format!("{}{}", self.line, lock.rest);
