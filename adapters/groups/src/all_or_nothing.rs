@@ -39,7 +39,6 @@
 //! Source: the "smart and polite" algorithm in Howard Hinnant, "Dining Philosophers Rebooted", 2013, which is that of
 //! `std::lock` in C++; the problem is Dijkstra's.
 
-use core::cmp::Ordering;
 use core::ops::Range;
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -179,9 +178,8 @@ impl AllOrNothing {
     /// least 1 ms, and doubles each time that a single try gets no answer.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
-    /// waits for up to the whole patience. But it always waits for about twice as long as its last try has taken, if
-    /// the patience allows that. With
-    /// [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted.
+    /// waits for up to the whole patience. But it always waits for about twice as long as its last try has taken, if the patience
+    /// allows that. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles
@@ -337,22 +335,34 @@ impl AllOrNothing {
         if !matches!(self.phase, OverallState::Gathering { .. }) || self.waits_for_others() {
             self.phase = OverallState::Gathering { since: self.now };
         }
-        let last = self.parts.len() - 1;
-        let (first, waited_for) = (self.tried.start, self.tried.end);
-        let has_all_so_far = (first..=waited_for).all(|it| self.standing(it) == Standing::Granted);
-        if self.waits_for_others() && has_all_so_far && waited_for < last {
+        if self.waits_for_others() {
+            self.next_batch();
+            self.try_missing(0..self.tried.end);
+            if self.standing(self.tried.end) == Standing::Idle {
+                self.ask(self.tried.end, self.short_wait());
+            }
+        } else if self.wait == Wait::Try && self.after_granted() == 0 {
+            self.try_missing(0..1);
+        } else {
+            self.try_missing(0..self.parts.len());
+        }
+    }
+
+    /// Goes on to the next batch, if all parts of the present one are granted.
+    fn next_batch(&mut self) {
+        let (first, waited_for, last) = (self.tried.start, self.tried.end, self.parts.len() - 1);
+        let has_all = (first..=waited_for).all(|it| self.standing(it) == Standing::Granted);
+        if has_all && waited_for < last {
             let count = 1 + self.tried.len() * GROWTH;
             self.tried = waited_for + 1..last.min(waited_for + 1 + count);
         }
-        let needs_first_part = self.wait == Wait::Try && self.after_granted() == 0;
-        for part in 0..=last {
-            let wait = match part.cmp(&self.tried.end) {
-                Ordering::Equal if self.waits_for_others() => self.short_wait(),
-                Ordering::Greater if self.waits_for_others() || needs_first_part => break,
-                Ordering::Equal | Ordering::Greater | Ordering::Less => Wait::Try,
-            };
+    }
+
+    /// Tries each of these parts once, unless it is held or requested.
+    fn try_missing(&mut self, parts: Range<usize>) {
+        for part in parts {
             if self.standing(part) == Standing::Idle {
-                self.ask(part, wait);
+                self.ask(part, Wait::Try);
             }
         }
     }
