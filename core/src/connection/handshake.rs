@@ -3,9 +3,8 @@
 //! ```text
 //! HELLO 3 [AUTH user pass] [SETNAME name] ──> RESP3, if the reply is a map
 //!   └─ refused: AUTH [user] pass ──────────> RESP2
-//! [SELECT db], INFO server, INFO memory, a trial of CLIENT KILL, SCRIPT LOAD for each frequent script,
+//! [SELECT db], INFO server, INFO memory, a trial of CLIENT KILL, TIME, SCRIPT LOAD for each frequent script,
 //!   trials of EVALSHA, ZADD, [WAIT], [CLUSTER SLOTS]; [CLIENT ID, CLIENT SETNAME] (one write)
-//! [TIME, if INFO has no time]
 //! [CLIENT KILL ID old] ────────────────────> ready
 //! ```
 //!
@@ -181,14 +180,10 @@ impl Handshake {
             {
                 return Err(SessionError::MayEvict(error));
             }
-            (HandshakeStep::InfoServer, None) => {
-                self.info.read(info, sent, now);
-                // Redis 6.0, for example. The restart check needs a first reading of the clock to notice a jump.
-                if self.info.uptime.is_some() && self.info.clock.is_none() {
-                    self.ask(out, HandshakeStep::Time, &[b"TIME"]);
-                }
+            (HandshakeStep::InfoServer, None) => self.info.read(info, sent, now),
+            (HandshakeStep::Time, None) if self.info.clock.is_none() => {
+                self.info.set_clock(read_time(reply), sent, now);
             }
-            (HandshakeStep::Time, None) => self.info.set_clock(read_time(reply), sent, now),
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
             // `INFO` got the same error, so this is probably a proxy whose server is down, and no missing permission
             (HandshakeStep::RaiseScore, Some(error))
@@ -301,6 +296,8 @@ impl Handshake {
         self.ask(out, HandshakeStep::InfoMemory, &[b"INFO", b"memory"]);
         let kill: [&[u8]; 4] = [b"CLIENT", b"KILL", b"ID", NO_CLIENT];
         self.ask(out, HandshakeStep::TryKill, &kill);
+        // `INFO` may be forbidden, and has no time on Redis 6.0. Deadlines and the restart check need the clock from the start.
+        self.ask(out, HandshakeStep::Time, &[b"TIME"]);
         for script in script::PRELOADED {
             let command: [&[u8]; 3] = [b"SCRIPT", b"LOAD", script.text.as_bytes()];
             self.ask(out, HandshakeStep::Optional, &command);

@@ -77,7 +77,7 @@ pub struct ServerInfo {
     pub needs_nudges: bool,
     /// Whether the server can send messages at any time, as RESP3 allows.
     pub pushes: bool,
-    /// The error of the server, if it refuses `INFO`. Then the run id, the uptime and the clock are unknown.
+    /// The error of the server, if it refuses `INFO`. Then the run id and the uptime are unknown.
     pub cannot_read_info: Option<ServerError>,
     /// The incarnation of the server.
     pub run_id: Option<RunId>,

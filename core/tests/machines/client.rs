@@ -96,7 +96,7 @@ fn a_server_without_hello_is_spoken_to_in_resp2() {
             assert!(rest.contains(part), "{part} in {rest}");
         }
         wire.receive("+OK\r\n$8\r\nrun_id:x\r\n$0\r\n\r\n:0\r\n-ERR unknown command\r\n");
-        wire.receive(&"-NOPERM\r\n".repeat(script::PRELOADED.len() - 1));
+        wire.receive(&"-NOPERM\r\n".repeat(script::PRELOADED.len()));
         wire.receive("-NOSCRIPT\r\n-ERR\r\n:7\r\n");
         assert!(wire.client.problem(wire.now, node(0)).is_some());
         wire.receive("+OK\r\n");

@@ -14,7 +14,7 @@ use quorlock_core::{
 };
 use quorlock_resp::DecodeLimits;
 
-use crate::support::wire::{HELLO, RUN, Wire, commands, info};
+use crate::support::wire::{HELLO, NO_TIME, RUN, Wire, commands, info};
 use crate::support::{Said, TTL, World, at, config, failed, failure, millis, node};
 
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
@@ -75,7 +75,7 @@ fn a_passing_error_does_not_skip_the_check_for_eviction() {
     let answers = info(RUN);
     let (memory, rest) = (
         answers.rfind('=').unwrap(),
-        answers.find(":0\r\n+").unwrap(),
+        answers.find(":0\r\n-").unwrap(),
     );
     for (to_memory, accept, is_used) in [
         (FAILURE, false, false),
@@ -455,14 +455,18 @@ fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
     config.restart_check = RestartCheck::Uptime;
     config.max_ttl = Ttl::from_millis(1_000);
     let mut wire = greeting(config);
-    wire.answer_handshake(&info(&format!("{RUN}\r\nuptime_in_seconds:9999")));
-    for (now, seconds, has_jumped) in [(0, 1_700_000_000, false), (15_000, 1_700_000_017, true)] {
-        wire.to(at(now));
-        assert!(wire.sent().contains("TIME"));
-        wire.receive(&format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n"));
-        let problem = wire.client.problem(wire.now, node(0));
-        assert_eq!(problem.is_some(), has_jumped, "{problem:?}");
-    }
+    let time = |seconds| format!("*2\r\n$10\r\n{seconds}\r\n$1\r\n0\r\n");
+    let answers = info(&format!("{RUN}\r\nuptime_in_seconds:9999"));
+    wire.answer_handshake(&answers.replace(NO_TIME, &time(1_700_000_000)));
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
+    wire.to(at(15_000));
+    assert!(wire.sent().contains("TIME"));
+    wire.receive(&time(1_700_000_017));
+    let problem = wire.client.problem(wire.now, node(0));
+    assert!(
+        matches!(problem, Some(Problem::Quarantined(_))),
+        "{problem:?}"
+    );
 }
 
 /// A server that runs a long script refuses everything but the login.
@@ -768,7 +772,7 @@ fn a_server_that_fails_after_the_handshake_is_tried_less_and_less_often() {
 #[test]
 fn a_node_where_kill_is_forbidden_is_used_with_caution() {
     let answers = info(RUN);
-    let forbidden = answers.replace(":0\r\n+sha", "-NOPERM kill\r\n+sha");
+    let forbidden = answers.replace(":0\r\n-", "-NOPERM kill\r\n-");
     // a wrong configuration matters more than a missing permission
     let in_cluster = forbidden.replace("redis_version:7.0.15", "redis_mode:cluster\r\n");
     for (answers, caution) in [

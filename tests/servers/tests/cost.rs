@@ -226,7 +226,7 @@ impl Granting {
         for (index, conn) in this.conns.iter().enumerate() {
             let info = format!("run_id:{index:040}\nserver_time_usec:1700000000000000");
             let told = format!(
-                "${}\r\n{info}\r\n$1\r\nx\r\n:0\r\n{loaded}-NOSCRIPT\r\n:0\r\n",
+                "${}\r\n{info}\r\n$1\r\nx\r\n:0\r\n-ERR no time\r\n{loaded}-NOSCRIPT\r\n:0\r\n",
                 info.len()
             );
             answer(&mut this.client, this.now, *conn, told.as_bytes());

@@ -185,11 +185,15 @@ pub(crate) fn commands(mut bytes: &[u8]) -> Vec<Vec<String>> {
 /// Replies of a server that runs scripts, but can't raise a score.
 const TRIALS: &str = "-NOSCRIPT No matching script.\r\n-ERR syntax error\r\n";
 
-/// Replies to `INFO server`, `INFO memory`, `SCRIPT LOAD` and the test calls.
+/// The reply to `TIME` in the handshake. Most tests need no clock.
+pub(crate) const NO_TIME: &str = "-ERR no time\r\n";
+
+/// Replies to `INFO server`, `INFO memory`, `TIME`, `SCRIPT LOAD` and the test calls.
 pub(crate) fn info(run_id: &str) -> String {
     let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{run_id}\r\nuptime:1\r\n");
     let memory = "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n";
     let info = |text: &str| format!("={}\r\ntxt:{text}\r\n", text.len() + 4);
     let loaded = "+sha\r\n".repeat(script::PRELOADED.len());
-    format!("{}{}:0\r\n{loaded}{TRIALS}", info(&text), info(memory))
+    let (server, memory) = (info(&text), info(memory));
+    format!("{server}{memory}:0\r\n{NO_TIME}{loaded}{TRIALS}")
 }

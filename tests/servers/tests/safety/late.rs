@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use quorlock_core::event::Warning;
 use quorlock_core::server::script;
-use quorlock_driver::{Client, Guard, RestartCheck, Verdict};
+use quorlock_driver::{Builder, Client, Fencing, Guard, RestartCheck, Verdict};
 use quorlock_resp::{Value, encode};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::{Options, Server, statistics};
@@ -24,6 +24,7 @@ on_each_make!(
     a_client_that_may_not_kill_gives_a_deadline,
     a_client_that_may_not_kill_releases_again_after_the_deadline,
     a_client_that_may_not_kill_is_warned,
+    a_client_without_info_gives_its_first_acquire_a_deadline,
     without_these_protections_the_key_stays,
     a_release_after_the_lease_leaves_the_next_holder_alone,
     a_release_that_arrives_late_leaves_the_next_holder_alone,
@@ -174,9 +175,13 @@ fn has_run(server: &Server) -> bool {
 /// A client of one server whose acquire is held back in a closed connection. The client has connected again, and the server has
 /// executed the release.
 fn strand(server: &Server, login: &str) -> (Client, Forsaken) {
+    strand_with(builder(RestartCheck::Off), server, login)
+}
+
+fn strand_with(builder: Builder, server: &Server, login: &str) -> (Client, Forsaken) {
     let network = LateNetwork::start(server.address());
     let url = format!("redis://{login}{}", network.address());
-    let client = built(builder(RestartCheck::Off).nodes([url]).unwrap());
+    let client = built(builder.nodes([url]).unwrap());
     let stranded = smol::block_on(async {
         votes(&client, 1).await;
         network.keep();
@@ -213,6 +218,17 @@ fn a_client_that_may_kill_ends_its_old_connection(plain: &Options) {
 fn a_client_that_may_not_kill_gives_a_deadline(plain: &Options) {
     let server = Server::start_young(&plain.clone().with_line(MAY_NOT_KILL));
     let (client, stranded) = strand(&server, "lock:secret@");
+    close(&client);
+    stranded.deliver();
+    assert_eq!(keys(&server), [""; 0]);
+}
+
+/// `INFO` does not tell this user the time. Without fencing, no other check refuses the late acquire.
+fn a_client_without_info_gives_its_first_acquire_a_deadline(plain: &Options) {
+    let user = "user lock on >secret ~* &* +@all -info";
+    let server = Server::start_young(&plain.clone().with_line(user));
+    let unfenced = builder(RestartCheck::Off).fencing(Fencing::Off);
+    let (client, stranded) = strand_with(unfenced, &server, "lock:secret@");
     close(&client);
     stranded.deliver();
     assert_eq!(keys(&server), [""; 0]);
