@@ -105,7 +105,8 @@ impl Counters {
     /// The counter that the next token must exceed when counters are far ahead of the clocks. `None` unless at least two nodes
     /// have such counters, and no quorum is possible without these nodes. The token must exceed enough counters for a quorum
     /// (`must_exceed`). This function ignores a counter that is more than [`longest_lead`] above `must_exceed`, because it may
-    /// come from one faulty node.
+    /// come from one faulty node. Nodes that are down count as usable here: otherwise a short outage would spread the high counters
+    /// of a minority, and tokens would fall if the nodes lost them later.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);
