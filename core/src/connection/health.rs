@@ -189,7 +189,11 @@ impl Link {
     /// Sends `AUTH` with the credentials that were set last.
     pub(crate) fn log_in(&mut self, now: Instant) {
         if let Some(credentials) = &self.session.config.credentials {
-            let mut command = BytesMut::new();
+            let (mut command, mut credentials) = (BytesMut::new(), credentials.clone());
+            if self.session.info().pushes {
+                // as `HELLO` has done; a server without a password refuses an `AUTH` that names no user
+                credentials.username.get_or_insert_with(|| "default".into());
+            }
             credentials.encode(&mut command);
             self.session.send(now, NodeRequest::Login, &command);
             // Some servers never answer a wrong `AUTH` (redis #15640). Then the client takes the reply to this `TIME` for that

@@ -21,6 +21,7 @@ use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{Client, Credentials, Guard, Login, Verdict};
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::Proxy;
@@ -226,6 +227,21 @@ fn a_hundred_locks_outlive_a_password_that_changes() {
     println!("{held} of {LOCKS} locks are held after {changes} changes and {logins} logins");
     assert_eq!(held, LOCKS);
     assert!(logins as u64 > changes);
+}
+
+/// Clients get a password before the server does. The server accepts it in `HELLO`, but not in an `AUTH` without a user.
+#[test]
+fn a_server_without_a_password_accepts_a_second_login() {
+    let server = Server::start(&Options::new());
+    let builder = deployed(quorlock_tokio::builder()).logins(|| async {
+        let mut login = login("early".to_owned());
+        login.renew_after = Some(Duration::from_millis(50));
+        Ok::<_, io::Error>(login)
+    });
+    let _client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let auth = || statistics(&server).into_iter().find(|it| it.name == "auth");
+    wait_until("a second login", || auth().is_some());
+    assert_eq!(auth().unwrap().failed, 0);
 }
 
 /// The client logs in again on the same connection before its credentials expire.
