@@ -101,7 +101,7 @@ impl fmt::Display for QuarantineCause {
         match self {
             Self::ClockApart(by) => write!(
                 f,
-                "its clock differs by {by:.1?} from that of another node, and either may be wrong"
+                "its clock differs by {by:.1?} from that of another node, and either may be wrong; until they agree, each new client waits again"
             ),
             Self::ClockJumped(by) => write!(
                 f,
