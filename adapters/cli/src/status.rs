@@ -60,7 +60,7 @@ async fn ask_nodes(
     let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
     let client = observer.client.clone();
     let prober = observer.clone();
-    let probe = || refused_writes(&prober, args.votes.fencing, left());
+    let probe = || probe_nodes(&prober, args.votes.fencing, left());
     let probing = async {
         // a silent node must not use up the time for the other nodes
         prober.wait_for_nodes(args.wait / 8 * 3).await;
@@ -89,7 +89,7 @@ async fn ask_nodes(
         Ok(())
     };
     // both run at the same time, because a slow node may delay either until the time is over
-    let ((before, mut refusals), read) = join(probing, reading).await;
+    let ((before, mut findings), read) = join(probing, reading).await;
     read?;
     // a node may have begun to vote after the probes have started
     if nodes
@@ -98,8 +98,8 @@ async fn ask_nodes(
     {
         for (name, answer) in probe().await {
             // the second probe has had less time, so its failure must not replace an answer
-            if answer.is_ok() || !matches!(refusals.get(&name), Some(Ok(_))) {
-                refusals.insert(name, answer);
+            if answer.is_ok() || !matches!(findings.get(&name), Some(Ok(_))) {
+                findings.insert(name, answer);
             }
         }
     }
@@ -119,10 +119,18 @@ async fn ask_nodes(
     // a node that redirects the probe may still have the keys that the user locks
     let may_redirect = lock.is_some() || nodes.len() == 1;
     for node in nodes.iter_mut().filter(|it| it.problem.is_none()) {
-        match refusals.remove(&node.name) {
-            Some(Ok(mut errors)) => {
-                errors.retain(|error| !may_redirect || error.code() != "MOVED");
-                node.problem = errors.into_iter().next().map(Problem::Server);
+        match findings.remove(&node.name) {
+            Some(Ok(Probed { mut refusals, lead })) => {
+                refusals.retain(|error| !may_redirect || error.code() != "MOVED");
+                node.problem = refusals.into_iter().next().map(Problem::Server);
+                if lead > args.nodes.max_ttl.as_duration() && !unlock {
+                    complain(format_args!(
+                        "node {} has a token counter that is {} ahead of its clock, so a clock is or was wrong. Until the \
+                         clock passes the counter, the failure of another node may block some keys",
+                        node.name,
+                        report::span(lead)
+                    ));
+                }
             }
             Some(Err(error)) if !unlock => complain(format_args!(
                 "node {} may refuse writes, because the check for that has failed: {error}",
@@ -191,16 +199,24 @@ async fn take_away(
     Ok((status, kept))
 }
 
+/// What the probes have shown about a node.
+struct Probed {
+    /// The errors with which it would refuse a lock.
+    refusals: Vec<ServerError>,
+    /// How far its highest token counter is ahead of its clock. Zero for a single node and in a cluster.
+    lead: Duration,
+}
+
 /// Sends probes to find the nodes that look ready but would refuse a lock. Such a node refuses all writes (it is full, can't
 /// save, lacks replicas, is a replica, or its cluster is down), has no Lua, or does not let this user read its clock or its token
 /// counters. Or it has only a part of the keys, and `--cluster` is missing.
 ///
-/// Returns the refusals of each node by its name, or why it has not answered within `limit`.
-async fn refused_writes(
+/// Returns the result for each node by its name, or why it has not answered within `limit`.
+async fn probe_nodes(
     observer: &Observer,
     fencing: Fencing,
     limit: Duration,
-) -> BTreeMap<String, io::Result<Vec<ServerError>>> {
+) -> BTreeMap<String, io::Result<Probed>> {
     /// Changes nothing. Since Redis 7, a server takes a script with this first line for a write.
     const PROBE: [&[u8]; 3] = [b"EVAL", b"#!lua\nreturn 1", b"0"];
     /// A node says that its cluster is down only if the command has a key. This is a separate probe, because the node may answer
@@ -208,6 +224,10 @@ async fn refused_writes(
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
     /// Shows that Redis 6 refuses writes, if the user may run `SET`. Changes nothing, because there is no such key.
     const WRITE: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
+    /// Returns [`Probed::lead`] in seconds.
+    const LEAD: &[u8] =
+        b"local highest = redis.call('ZREVRANGE', KEYS[1], 0, 0, 'WITHSCORES')[2] or 0 \
+        return math.floor(math.min(highest, 2 ^ 53) / 1e6 - redis.call('TIME')[1])";
     const CODES: [&str; 6] = [
         CLUSTER_DOWN,
         "ERR Could not find scripting engine",
@@ -228,11 +248,18 @@ async fn refused_writes(
     let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WRITE.to_vec()];
     probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
-    let error = |reply: Value<'_>| reply.as_error().map(ServerError::new);
+    // also without fencing, because a user for monitoring turns it off
+    let asks_lead = !is_cluster && observer.client.nodes().len() > 1;
+    probes.extend(asks_lead.then(|| vec![b"EVAL", LEAD, b"1", COUNTERS]));
+    let read = |reply: Value<'_>| (reply.as_error().map(ServerError::new), reply.as_int());
     let ask = async |mut node: AdminConnection| {
-        let errors = probes.iter().zip(node.call_all(&probes, error).await?);
-        let refusals = errors.filter_map(|(probe, error)| error.filter(|it| is_refusal(probe, it)));
-        Ok(refusals.collect())
+        let replies = node.call_all(&probes, read).await?;
+        let seconds = replies.last().filter(|_| asks_lead).and_then(|it| it.1);
+        let lead = Duration::from_secs(seconds.unwrap_or(0).try_into().unwrap_or(0));
+        let errors = probes.iter().zip(replies);
+        let refusals = errors.filter_map(|(probe, it)| it.0.filter(|it| is_refusal(probe, it)));
+        let refusals = refusals.collect();
+        Ok(Probed { refusals, lead })
     };
     let answers = observer.ask_all(limit, &ask);
     answers.map(|(node, it)| (node.name, it)).collect().await

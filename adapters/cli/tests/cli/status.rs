@@ -419,6 +419,21 @@ fn unlock_names_the_wait_if_the_node_is_too_slow() {
     assert!(!told.stderr.contains("delete it"), "{}", told.stderr);
 }
 
+/// The lock works, but only as long as both other nodes do.
+#[test]
+fn status_warns_of_a_token_counter_that_is_far_ahead() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(3);
+    assert_eq!(outcome(run_on(&fleet.urls(), &["key", "true"])).code(), 0);
+    assert_eq!(status(&fleet.urls(), &[]).stderr, "");
+    Connection::to(&fleet[1]).call(&["ZADD", "quorlock:tokens", "4000000000000000", "abcd"]);
+    let told = status(&fleet.urls(), &["--fencing", "off"]);
+    let warning = format!("node {} has a token counter that is", fleet[1].address());
+    assert_eq!((told.code(), told.stderr.lines().count()), (0, 1));
+    let is_named = told.stderr.contains(&warning) && told.stderr.contains("years");
+    assert!(is_named, "{}", told.stderr);
+}
+
 /// The node may be full. Without the warning, the user would believe that it grants locks.
 #[test]
 fn status_warns_if_a_node_is_too_slow_for_the_check_of_writes() {
