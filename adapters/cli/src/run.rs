@@ -401,14 +401,11 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         (
             AcquireError::Contended {
                 free_in: Some(left),
-                ..
+                refusal,
             },
             None,
         ) if *left > 2 * args.nodes.max_ttl.as_duration() => {
-            format!(
-                "{error}. The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was \
-                 set back. See `quorlock status`"
-            )
+            format!("{error}. {}", why_so_long(refusal))
         }
         (AcquireError::Unreachable { refusal }, _) if is_cut_short(refusal, args) => format!(
             "{error}. A single try may take only half of the lease, including the time to connect. If the nodes are far \
@@ -417,6 +414,18 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         _ => error.to_string(),
     };
     Failed::new(exit, error)
+}
+
+/// A hint for a lock that is blocked for much longer than any lease.
+fn why_so_long(refusal: &Refusal) -> &'static str {
+    let mut problems = refusal.problems.iter();
+    if problems.any(|(_, it)| matches!(it, Problem::Held(_) | Problem::Marked)) {
+        "The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was set back. See \
+         `quorlock status`"
+    } else {
+        "Its place lasts much longer than --max-ttl, so the clock of a server may have been set back. To empty the queue, delete \
+         the key that begins with KEY:quorlock-queue on each node"
+    }
 }
 
 /// Whether a short `--ttl` has ended a single try while nodes could still have answered.

@@ -61,6 +61,19 @@ fn who_came_first_is_served_first() {
     assert_empty(&fleet);
 }
 
+/// The first waiter has crashed, and the clock of the server was set back since. `status` would say that the lock is free.
+#[test]
+fn a_place_that_lasts_too_long_is_not_called_a_mark() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let place = format!("{}:{}", "0".repeat(61), 4_000_000_000_000_000_u64);
+    Connection::to(&fleet[0]).order(&["SET", "key:quorlock-queue:{key}", &place]);
+    let told = outcome(run_on(&fleet.urls(), &["--fair", "-n", "key", "true"]));
+    assert_eq!(told.code(), 75, "{}", told.stderr);
+    let is_helpful = told.stderr.contains(":quorlock-queue") && !told.stderr.contains("mark");
+    assert!(is_helpful, "{}", told.stderr);
+}
+
 /// A round may take half of the lease. The distant waiter needs the far node, because the third one is down.
 #[test]
 fn a_waiter_that_is_too_far_away_lets_others_pass_and_says_why() {
