@@ -407,6 +407,15 @@ fn explained(error: io::Error) -> io::Error {
         }) if presented.is_empty() => {
             "its certificate has no subjectAltName: make a new one, because the common name does not count"
         }
+        // these two causes list the numbers of all algorithms
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => {
+            return no_connection(
+                "its certificate or its authority uses a signature that quorlock does not support, such as P-521 or SHA-1",
+            );
+        }
         Error::InvalidCertificate(CertificateError::Other(_)) => {
             "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE, and that \
              its extended key usage allows a server"
@@ -558,6 +567,16 @@ mod tests {
             in_handshake: false,
         });
         (Encrypted::new(buffer), sent)
+    }
+
+    #[test]
+    fn an_unsupported_signature_is_named_in_words() {
+        let cause = CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+            signature_algorithm_id: vec![6, 8, 42],
+            public_key_algorithm_id: vec![6, 7, 42],
+        };
+        let text = explained(io::Error::other(Error::InvalidCertificate(cause))).to_string();
+        assert!(text.contains("P-521") && !text.contains("42"), "{text}");
     }
 
     /// Stores for secrets often replace the line breaks of a key.
