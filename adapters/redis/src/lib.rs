@@ -17,17 +17,23 @@
 //! # }
 //! ```
 //!
-//! The connection must be a `ConnectionManager`, or a `MultiplexedConnection`, which does not reconnect. `quorlock-tokio`
-//! has the same client with its own connections. If the locks use your connections:
+//! The connection must be a `ConnectionManager`, or a `MultiplexedConnection`. That one does not reconnect, so limit your waits
+//! with `acquire_within`. `quorlock-tokio` has the same client with its own connections. If the locks use your connections:
 //! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
 //! - **Set `set_number_of_retries` too**, because short pauses use the retries up sooner. If the server refuses the last attempt,
 //!   for example while its password changes, redis-rs keeps that error and never connects again. The retries above last about half
-//!   a minute. Your own commands wait meanwhile, and a wrong password at the start is reported only then.
+//!   a minute. Your own commands wait meanwhile, and a wrong password is reported only then: waiters fail with
+//!   [`AcquireError::Rejected`].
+//! - **Put the database into the URL.** After a `SELECT` of your own, redis-rs goes back to the database of the URL when it connects
+//!   again. The client can't notice that, and two clients can then hold a lock. Do not send `RESET` either, and send `MULTI` only in
+//!   an atomic pipeline.
 //! - **A release may hide a loss.** redis-rs does not say that a connection has ended, so the client learns it only from its next
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
+//! - If the next command is a single try, that try fails, although the server may have been back for seconds. With
+//!   `?protocol=resp3` in the URL, redis-rs connects again by itself, which avoids this.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
 //! - **If grants wait for replicas, `WAIT` blocks your connection**, and your own commands with it. Set `set_response_timeout`
 //!   above [`Replication::longest_delay`]. Otherwise a slow replica makes locks and your commands time out. With `fsync`, give the
@@ -87,6 +93,9 @@ const BEFORE_WAITS: usize = 8 * 1024;
 
 /// The start of an encoded `WAITAOF`.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n";
+
+/// The answer to `HELLO` if redis-rs could not log in.
+const REFUSED_LOGIN: &str = "-WRONGPASS the server has refused the login, and redis-rs does not try again: make a new connection\r\n";
 
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
@@ -202,7 +211,12 @@ impl<C: Connection> Runtime for SharedConnections<C> {
             let _context = self.for_redis_rs.enter();
             asked.poll_unpin(cx)
         });
-        answer.await.map_err(explained)?;
+        // a refused login is the answer to the handshake, so that the client knows that waiting does not help
+        if let Err(error) = answer.await
+            && !is_refused_login(&error)
+        {
+            return Err(explained(error));
+        }
         let _context = self.for_redis_rs.enter();
         Ok(stream(connection))
     }
@@ -300,10 +314,16 @@ impl<C: Connection> Commands<C> {
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
         let waits = waits.len();
+        let is_hello = matches!(commands, [only] if matches!(*words(only), [b"HELLO", ..]));
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
-            let mut values = values.await.map_err(explained)?;
+            let mut values = match values.await {
+                Err(error) if is_hello && is_refused_login(&error) => {
+                    return Ok(REFUSED_LOGIN.into());
+                }
+                values => values.map_err(explained)?,
+            };
             let counts = values.split_off(values.len().saturating_sub(waits));
             let mut values = values.into_iter();
             if let Some(first) = client_id {
@@ -409,6 +429,12 @@ impl<C: Connection> Stream for Commands<C> {
         }
         Poll::Ready(Ok(taken))
     }
+}
+
+/// Whether the server has refused the last attempt of redis-rs to log in.
+fn is_refused_login(error: &RedisError) -> bool {
+    error.kind() == redis::ErrorKind::AuthenticationFailed
+        || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"))
 }
 
 /// Adds the settings of redis-rs to a timeout. Otherwise a user would look for the limit in [`Timing`].
