@@ -101,7 +101,8 @@ fn drive(
                 orders.try_for_each(|order| order.carry_out(&mut client, clock.now()))?;
                 continue;
             };
-            if event.is_writable() {
+            // a socket is writable after a failed connect too; the read then has the reason
+            if event.is_writable() && !event.is_error() {
                 client.handle_connected(clock.now(), conn);
                 client.handle_writable(conn);
             }

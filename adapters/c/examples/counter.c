@@ -76,7 +76,8 @@ static ptrdiff_t sink(void *socket, const uint8_t *bytes, size_t len) {
 /* Tells the client what has happened to a socket. */
 static void hear(struct quorlock *client, int node) {
     uint8_t bytes[4096];
-    if (sockets[node].revents & POLLOUT) {
+    /* a socket is writable after a failed connect too; recv(2) then has the reason */
+    if ((sockets[node].revents & (POLLOUT | POLLERR)) == POLLOUT) {
         sockets[node].events = POLLIN;
         quorlock_connected(client, now(), conns[node]);
         quorlock_writable(client, conns[node]);

@@ -109,6 +109,23 @@ fn the_example_in_c_logs_in() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
 
+/// A socket is writable after a failed connect too. The client would blame TLS if it were told that the connection stood.
+#[test]
+fn the_loops_with_raw_sockets_do_not_report_a_closed_port_as_connected() {
+    let directory = tempfile::tempdir().unwrap();
+    let locked = || Server::start(&Options::new().with_password("a word"));
+    let (first, second) = (locked(), locked());
+    let nodes = [first.address(), second.address()].map(|it| it.to_string());
+    for program in [c_example(), example("mio")] {
+        let mut program = Command::new(program);
+        program.arg(directory.path().join("counter"));
+        let program = program.args(["1", "0", "2000", "127.0.0.1:1"]).args(&nodes);
+        let errors = String::from_utf8(program.output().unwrap().stderr).unwrap();
+        let is_plain = errors.contains("Connection refused") && !errors.contains("TLS");
+        assert!(is_plain, "{errors}");
+    }
+}
+
 /// The read blocks for longer than the lease, and the loop renews nothing meanwhile. Another holder has written 20 by then.
 #[test]
 fn the_example_in_c_does_not_write_after_a_slow_read() {
