@@ -28,9 +28,7 @@ enum quorlock_what {
     QUORLOCK_WRITE,          /* call quorlock_write for `conn` */
     QUORLOCK_SLEEP,          /* wait for the sockets until `at` at most; then call quorlock_timeout */
     QUORLOCK_ACQUIRED,       /* `lock` is held until `at`, and is renewed; `token` is its fencing token */
-    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted in time, the servers refuse this client, or you have called
-                              * quorlock_close. A server grants nothing in its first 11 s. quorlock_problem says why a
-                              * server does not vote */
+    QUORLOCK_ACQUIRE_FAILED, /* `lock` was not granted, and `why` has the reason */
     QUORLOCK_LOST,           /* `lock` is lost at the time `at`: stop your work by then, and release the lock. `at` is at most
                               * 10 ms ahead, and may have passed. It is 0 if the lock has ended early, for example because
                               * its key was deleted */
@@ -43,6 +41,16 @@ enum quorlock_what {
     QUORLOCK_OTHER           /* ignore this */
 };
 
+/* Why a lock was not granted. quorlock_problem says more about each node. */
+enum quorlock_why {
+    QUORLOCK_NO_FAILURE,  /* the output is not QUORLOCK_ACQUIRE_FAILED */
+    QUORLOCK_CONTENDED,   /* another owner has the lock */
+    QUORLOCK_DEADLINE,    /* the time to wait was over before the nodes could show a reason */
+    QUORLOCK_UNREACHABLE, /* too few nodes have answered or may vote. A server does not vote in its first 11 s */
+    QUORLOCK_REJECTED,    /* waiting does not help: too many nodes refuse the login, a permission or the key */
+    QUORLOCK_CLOSING      /* you have called quorlock_close */
+};
+
 struct quorlock_output {
     enum quorlock_what what;
     uint32_t node;  /* the index of the node in the list, from 0 */
@@ -50,11 +58,13 @@ struct quorlock_output {
     uint64_t lock;  /* the id that quorlock_acquire has returned */
     uint64_t token; /* rises each time a key is locked */
     uint64_t at;    /* UINT64_MAX: never */
+    enum quorlock_why why;
 };
 
 /* Creates a client for `count` nodes, from 1 to 64. Their names are only labels for messages. They are UTF-8, and must
  * differ. `random` must be 24 new random bytes: clients with the same bytes could hold a lock at the same time. Returns NULL if
- * the configuration is not valid, or if the bytes do not look random. */
+ * the configuration is not valid, or if the bytes do not look random. The nodes must be independent servers, not a Redis Cluster.
+ * Start your loop at once: the 5 s that the client allows for connecting count from `now`. */
 struct quorlock *quorlock_new(const char *const *names, size_t count, const uint8_t random[24], uint64_t now);
 /* Frees a client, which may be NULL. This releases no lock: call quorlock_close first. */
 void quorlock_free(struct quorlock *client);
@@ -74,6 +84,7 @@ struct quorlock_output quorlock_poll(struct quorlock *client);
 
 /* Says why a node does not vote, or with which error it has refused a lock, for example because it is full. Such an error may
  * be about an earlier request: it stays until the node votes after 10 s without an error, or until its connection ends.
+ * Without such an error, the text has that of the node's last renewal or release, if the node has refused it.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
  * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
  * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */

@@ -189,7 +189,8 @@ int main(int argc, char **argv) {
             quorlock_free(client);
             return 0;
         case QUORLOCK_ACQUIRE_FAILED:
-            fprintf(stderr, "the lock was not granted; if no reason follows, try `quorlock run -n %s true`\n", key);
+            fprintf(stderr, "the lock was not granted%s; if no reason follows, try `quorlock run -n %s true`\n",
+                    next.why == QUORLOCK_REJECTED ? ", and waiting does not help" : "", key);
             for (int node = 0; node < count; node++) {
                 char problem[512];
                 if (quorlock_problem(client, now(), (uint32_t)node, problem, sizeof problem))

@@ -4,7 +4,7 @@ use core::slice;
 use core::str::Utf8Error;
 use core::time::Duration;
 
-use quorlock_core::event::{LeaseLostCause, Verdict, Warning};
+use quorlock_core::event::{AcquireFailure, LeaseLostCause, Verdict, Warning};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
     MAX_NODES, NodeConfig, NodeId, Output, Ttl, Wait,
@@ -27,6 +27,19 @@ pub enum What {
     Other,
 }
 
+/// `enum quorlock_why`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C)]
+#[expect(missing_docs, reason = "quorlock.h describes the values")]
+pub enum Why {
+    NoFailure,
+    Contended,
+    Deadline,
+    Unreachable,
+    Rejected,
+    Closing,
+}
+
 /// `struct quorlock_output`.
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
@@ -37,12 +50,15 @@ pub struct COutput {
     lock: u64,
     token: u64,
     at: u64,
+    why: Why,
 }
 
 /// `sink` of `quorlock_write`.
 pub type Sink = unsafe extern "C" fn(*mut c_void, *const u8, usize) -> isize;
 
 const NONE: u64 = u64::MAX;
+
+const IN_CLUSTER: &str = "it belongs to a Redis Cluster, which the C API does not support";
 
 /// A slice from C, which may give NULL if there are no items.
 ///
@@ -132,6 +148,7 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
         lock: NONE,
         token: 0,
         at: NONE,
+        why: Why::NoFailure,
     };
     let about = |what, conn: Conn| COutput {
         what,
@@ -163,7 +180,16 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
                 at: it.valid_until.as_nanos(),
                 ..news(What::Acquired, it.lock)
             },
-            Event::AcquireFailed(it) => news(What::AcquireFailed, it.lock),
+            Event::AcquireFailed(it) => COutput {
+                why: match it.reason {
+                    AcquireFailure::Closed => Why::Closing,
+                    AcquireFailure::Contended { .. } => Why::Contended,
+                    AcquireFailure::Deadline => Why::Deadline,
+                    AcquireFailure::Rejected => Why::Rejected,
+                    AcquireFailure::Unreachable => Why::Unreachable,
+                },
+                ..news(What::AcquireFailed, it.lock)
+            },
             Event::Lost(it) => COutput {
                 at: match it.cause {
                     LeaseLostCause::Expired => it.valid_until.as_nanos(),
@@ -204,7 +230,9 @@ unsafe extern "C" fn quorlock_problem(
     let why = |node| match (client.problem(time(now), node), client.warning(node)) {
         (Some(problem), _) => Some(problem.to_string()),
         (None, Some(warning @ Warning::Refuses(_))) => Some(warning.to_string()),
-        (None, _) => None,
+        // this warning hides all refusals
+        (None, Some(Warning::InCluster)) => Some(IN_CLUSTER.to_owned()),
+        (None, _) => client.last_error(node).map(ToString::to_string),
     };
     let words = NodeId::new(node as usize).and_then(why).unwrap_or_default();
     if let Some(room) = size.checked_sub(1) {
@@ -500,6 +528,37 @@ mod tests {
         assert_eq!(lock, NONE);
     }
 
+    /// A job that skips its run if the lock is held must not skip it without a word during an outage.
+    #[test]
+    fn a_failed_request_says_whether_the_lock_is_held_or_the_nodes_are_silent() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        acquire(&mut client, b"a");
+        assert_eq!(next_event(&mut client, &mut sockets).why, Why::NoFailure);
+        let try_once = |client: &mut CoreClient, now: Instant| {
+            // SAFETY: a key of one byte
+            unsafe { quorlock_acquire(client, now.as_nanos(), b"a".as_ptr(), 1, 1_000, 0) }
+        };
+        try_once(&mut client, sockets.now());
+        assert_eq!(next_event(&mut client, &mut sockets).why, Why::Contended);
+        try_once(&mut client, sockets.now());
+        while let Output::Write(conn) = client.poll() {
+            client.write(conn, |it| Ok::<_, ()>(it.len())).unwrap();
+        }
+        client.handle_timeout(sockets.now() + Duration::from_millis(600));
+        assert_eq!(next_event(&mut client, &mut sockets).why, Why::Unreachable);
+    }
+
+    /// Otherwise the caller could not say why it has lost its lock.
+    #[test]
+    fn a_node_that_refuses_renewals_has_a_problem() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        acquire(&mut client, b"a");
+        next_event(&mut client, &mut sockets);
+        let now = sockets.now() + Duration::from_secs(4);
+        client.handle_timeout(now);
+        assert_refusals_are_shown(&mut client, now);
+    }
+
     /// Otherwise a full server would look like a lock that another client holds.
     #[test]
     fn a_node_that_refuses_all_locks_has_a_problem() {
@@ -507,8 +566,11 @@ mod tests {
         acquire(&mut client, b"a");
         next_event(&mut client, &mut sockets);
         acquire(&mut client, b"b");
-        // from now on, the node answers each command with an error
-        let now = sockets.now();
+        assert_refusals_are_shown(&mut client, sockets.now());
+    }
+
+    /// Lets the node answer each pending command with an error.
+    fn assert_refusals_are_shown(client: &mut CoreClient, now: Instant) {
         for _ in 0..10 {
             if let Output::Write(conn) = client.poll() {
                 let mut commands = 0;
@@ -523,7 +585,7 @@ mod tests {
         assert_eq!(client.problem(now, NodeId::new(0).unwrap()), None);
         let mut text = [0; 100];
         // SAFETY: there is room for 100 bytes
-        unsafe { quorlock_problem(&client, now.as_nanos(), 0, text.as_mut_ptr(), text.len()) };
+        unsafe { quorlock_problem(client, now.as_nanos(), 0, text.as_mut_ptr(), text.len()) };
         let text = String::from_utf8_lossy(&text);
         assert!(text.contains("OOM"), "{text}");
     }

@@ -121,7 +121,8 @@ impl Output {
 }
 
 impl CoreClient {
-    /// A new client. It first asks for a connection to every node of `config`.
+    /// A new client. It first asks for a connection to every node of `config`. Poll it at once, because the time to connect counts
+    /// from `now`.
     ///
     /// # Errors
     /// See [`ConfigError`].

@@ -104,7 +104,9 @@ fn the_example_in_c_logs_in() {
         let ran = program.output().unwrap();
         assert_eq!(ran.status.code(), Some(expected));
         let errors = String::from_utf8(ran.stderr).unwrap();
-        assert_eq!(errors.contains("WRONGPASS"), expected != 0, "{errors}");
+        for words in ["WRONGPASS", "waiting does not help"] {
+            assert_eq!(errors.contains(words), expected != 0, "{errors}");
+        }
     }
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
