@@ -6,10 +6,10 @@
 //! ```
 
 use core::error::Error;
-use std::env;
+use core::fmt::Arguments;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::thread;
+use std::{env, process, thread};
 
 use bytes::{Buf, BytesMut};
 use quorlock_resp::{CommandDecoder, DecodeLimits, Decoder};
@@ -22,10 +22,10 @@ fn main() -> Outcome {
         return Err("usage: proxy LISTEN SERVER".into());
     };
     let listener = TcpListener::bind(listen)?;
-    println!("listening on {}", listener.local_addr()?);
+    show(format_args!("listening on {}", listener.local_addr()?));
     for client in listener.incoming() {
         if let Err(error) = client.and_then(|client| serve(client, server)) {
-            println!("a client can't be served: {error}");
+            show(format_args!("a client can't be served: {error}"));
         }
     }
     Ok(())
@@ -56,7 +56,7 @@ fn commands(client: &TcpStream, mut server: &TcpStream) -> Outcome {
             let words = command
                 .arguments()
                 .map(|word| word.escape_ascii().to_string());
-            println!("> {}", words.collect::<Vec<_>>().join(" "));
+            show(format_args!("> {}", words.collect::<Vec<_>>().join(" ")));
             server.write_all(command.bytes())?;
         }
     }
@@ -69,13 +69,20 @@ fn replies(server: &TcpStream, mut client: &TcpStream) -> Outcome {
     let mut input = BytesMut::new();
     while read(server, &mut input)? {
         while let Some(reply) = decoder.decode(&input)? {
-            println!("< {:?}", reply.value());
+            show(format_args!("< {:?}", reply.value()));
             client.write_all(reply.bytes())?;
             let len = reply.len();
             input.advance(len);
         }
     }
     Ok(())
+}
+
+/// Prints a line. Ends the proxy if its output is closed, as in `proxy .. | head`. With `println!`, only one thread would end.
+fn show(line: Arguments<'_>) {
+    if writeln!(io::stdout(), "{line}").is_err() {
+        process::exit(1);
+    }
 }
 
 /// Appends new data. Returns false at the end of the connection.
@@ -89,8 +96,8 @@ fn read(mut from: &TcpStream, input: &mut BytesMut) -> io::Result<bool> {
 /// Closes the other side, because one side has ended.
 fn ended(who: &str, other: &TcpStream, outcome: Outcome) {
     match outcome {
-        Ok(()) => println!("the {who} closed the connection"),
-        Err(error) => println!("the {who}: {error}"),
+        Ok(()) => show(format_args!("the {who} closed the connection")),
+        Err(error) => show(format_args!("the {who}: {error}")),
     }
     // the other side may be closed already
     let _gone = other.shutdown(Shutdown::Write);

@@ -135,6 +135,19 @@ fn the_proxy_outlives_its_server() {
     }
 }
 
+#[test]
+fn the_proxy_leaves_no_client_waiting_after_its_output_is_closed() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (_proxy, address, shown) = start_proxy(&server.local_addr().unwrap().to_string());
+    drop(shown);
+    let mut client = TcpStream::connect(&address).unwrap();
+    client.write_all(b"PING\r\n").unwrap();
+    client
+        .set_read_timeout(Some(Duration::from_secs(10)))
+        .unwrap();
+    assert_eq!(client.read(&mut [0]).unwrap(), 0);
+}
+
 /// The client keeps its connection open. The server would pile up replies that the proxy never reads.
 #[test]
 fn the_proxy_closes_the_connection_to_a_server_that_it_can_not_understand() {
