@@ -77,6 +77,15 @@ fn the_script_for_files_refuses_a_stale_write() {
     assert_eq!(report, "again");
 }
 
+/// 75 would tell the caller that a later holder has the lock.
+#[test]
+fn the_script_for_files_does_not_take_an_empty_file_for_a_later_holder() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("report.fence"), "").unwrap();
+    let status = write(directory.path(), &script(), "1", "text");
+    assert!(!matches!(status, Some(0 | 75)), "{status:?}");
+}
+
 #[test]
 fn the_script_for_files_writes_nothing_if_the_highest_token_can_not_be_read() {
     let directory = tempfile::tempdir().unwrap();
