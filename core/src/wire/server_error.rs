@@ -88,7 +88,8 @@ pub(crate) fn printable(words: &[u8]) -> Box<str> {
     // `escape_debug` writes a code such as `\u{202e}` for each character that does not show
     let is_hidden = |c: char| c.is_control() || c.escape_debug().len() > 2;
     let clean = |c| if is_hidden(c) { '\u{fffd}' } else { c };
-    text.chars().map(clean).collect()
+    let end = if words.len() > MESSAGE_MAX { "..." } else { "" };
+    text.chars().map(clean).chain(end.chars()).collect()
 }
 
 impl ServerError {
@@ -165,7 +166,8 @@ impl ServerError {
         self.message.split(' ').next().unwrap_or_default()
     }
 
-    /// The first 256 bytes of the error, made printable. The text begins with the code word, even if Redis 6 has put other words
+    /// The first 256 bytes of the error, made printable, and `...` if there were more.
+    /// The text begins with the code word, even if Redis 6 has put other words
     /// before it.
     #[must_use]
     pub fn message(&self) -> &str {
@@ -342,7 +344,7 @@ mod tests {
     fn a_message_is_short_and_one_line() {
         let long = format!("ERR {}\r\n\u{1b}[2J", "x".repeat(10_000));
         let error = ServerError::new(long.as_bytes());
-        assert_eq!(error.message().len(), MESSAGE_MAX);
+        assert_eq!(error.message().get(MESSAGE_MAX..), Some("..."));
         let error = ServerError::new(b"ERR a\x1bb\xffc");
         assert_eq!(error.to_string(), "ERR a\u{fffd}b\u{fffd}c");
         let error = ServerError::new("ERR 'é' \u{202e}x".as_bytes());
