@@ -394,7 +394,10 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         | AcquireError::Rejected { .. }
         | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
-    let error = match (error, args.permits) {
+    // the client knows the reason only after its time to connect, which may be longer than this wait
+    let is_connecting = matches!(error, AcquireError::Unreachable { refusal }
+        if refusal.problems.iter().any(|(_, it)| *it == Problem::Connecting));
+    let mut error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")
         }
@@ -413,6 +416,9 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         ),
         _ => error.to_string(),
     };
+    if is_connecting {
+        error += ". `quorlock status` may say why a node is not connected";
+    }
     Failed::new(exit, error)
 }
 

@@ -11,8 +11,8 @@ use quorlock_tests::{ports, turn};
 use rustix::process::Signal;
 
 use super::support::{
-    Marks, Running, assert_empty, hold_key, named, outcome, pttl, quorlock, run_on, through,
-    wait_until,
+    Marks, Running, assert_empty, hold_key, named, outcome, pttl, quorlock, quorlock_on, run_on,
+    through, wait_until,
 };
 
 #[test]
@@ -366,6 +366,18 @@ fn the_default_lease_is_not_longer_than_max_ttl() {
         &["--embedded", "1", "--max-ttl", "5s", "key", "true"],
     ));
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
+}
+
+/// The handshake waits for the end of the pause, so `run` can only say "not connected yet".
+#[test]
+fn a_short_wait_for_a_server_that_pauses_writes_points_to_status() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["CLIENT", "PAUSE", "10000", "WRITE"]);
+    let ran = outcome(run_on(&fleet.urls(), &["-w", "500ms", "key", "true"]));
+    assert!(ran.stderr.contains("`quorlock status`"), "{}", ran.stderr);
+    let told = outcome(quorlock_on("status", &fleet.urls(), &[]));
+    assert!(told.stdout.contains("paused"), "{}", told.stdout);
 }
 
 /// The nodes work, so "no answer" alone would send the user to the wrong place.
