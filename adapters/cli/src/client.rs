@@ -2,7 +2,7 @@
 
 use core::convert::Infallible;
 use core::future::poll_fn;
-use core::mem::{Discriminant, discriminant};
+use core::mem::discriminant;
 use core::time::Duration;
 use std::collections::HashMap;
 use std::io;
@@ -17,8 +17,8 @@ use quorlock_core::session::{Received, Session};
 use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_resp::{DecodeLimits, Value, encode};
 use quorlock_tokio::{
-    BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem,
-    QuarantineCause, Request, RestartCheck, Runtime, Stream, TokioRuntime, Warning,
+    BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem, Request,
+    RestartCheck, Runtime, Stream, TokioRuntime,
 };
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -211,55 +211,34 @@ impl Clients {
 /// Reports at once if a node does not vote, so that the user knows why the command waits. Ends with the client.
 async fn report_nodes(mut watch: NodeWatch, report: Report) {
     // by name, because the nodes of a cluster come and go
-    let mut told: HashMap<String, LastReport> = HashMap::new();
+    let mut told: HashMap<String, (NodeStatus, Instant)> = HashMap::new();
     while let Some(nodes) = watch.changed().await {
-        for node in &nodes {
-            let told = told.entry(node.name.clone()).or_default();
-            let now = LastReport::of(node);
-            let is_connecting = node.problem == Some(Problem::Connecting);
-            if !is_connecting && now.differs(told) {
-                report.say(&report::node(node));
-                *told = now;
+        for node in nodes {
+            let is_news = match told.get(&node.name) {
+                Some((before, at)) => differs(&node, before, at.elapsed()),
+                None => node.problem.is_some() || node.warning.is_some(),
+            };
+            if is_news && node.problem != Some(Problem::Connecting) {
+                report.say(&report::node(&node));
+                told.insert(node.name.clone(), (node, Instant::now()));
             }
         }
     }
 }
 
-/// The last report about a node. A node that was never reported counts as ready.
-#[derive(Clone, Debug, Default)]
-struct LastReport {
-    /// Why the node does not vote, unless it is in quarantine. The text does not change while the problem lasts.
-    problem: Option<String>,
-    /// The kind of cause, without the uptime of the server: that grows while the quarantine lasts.
-    cause: Option<Discriminant<QuarantineCause>>,
-    quarantined_until: Option<Instant>,
-    warning: Option<Warning>,
-}
-
-impl LastReport {
-    fn of(node: &NodeStatus) -> Self {
-        let (problem, quarantine) = match &node.problem {
-            None => (None, None),
-            Some(Problem::Quarantined(it)) => (None, Some(it)),
-            Some(problem) => (Some(problem.to_string()), None),
-        };
-        Self {
-            problem,
-            cause: quarantine.map(|it| discriminant(&it.cause)),
-            quarantined_until: quarantine.and_then(|it| Instant::now().checked_add(it.left)),
-            warning: node.warning.clone(),
+/// Whether a node needs a new report. The last one was `told` this long `ago`.
+fn differs(node: &NodeStatus, told: &NodeStatus, ago: Duration) -> bool {
+    let is_new_problem = match (&node.problem, &told.problem) {
+        // compares only the kind of cause, because the uptime of the server grows during a quarantine
+        (Some(Problem::Quarantined(now)), Some(Problem::Quarantined(told))) => {
+            discriminant(&now.cause) != discriminant(&told.cause)
+                || now.left.saturating_add(ago) > told.left.saturating_add(NEW_QUARANTINE)
         }
-    }
-
-    fn differs(&self, told: &Self) -> bool {
-        let is_new_quarantine = match (self.quarantined_until, told.quarantined_until) {
-            (Some(until), Some(told)) => until > told + NEW_QUARANTINE,
-            (None, _) | (_, None) => false,
-        };
-        let is_new_warning = self.warning.is_some() && self.warning != told.warning;
-        let is_new_problem = self.problem != told.problem || self.cause != told.cause;
-        is_new_problem || is_new_warning || is_new_quarantine
-    }
+        (now, told) => {
+            now.as_ref().map(Problem::to_string) != told.as_ref().map(Problem::to_string)
+        }
+    };
+    is_new_problem || node.warning.is_some() && node.warning != told.warning
 }
 
 /// A connection for single commands, which the client for locks does not send. It has done its handshake.
@@ -412,7 +391,7 @@ impl AdminConnection {
 
 #[cfg(test)]
 mod tests {
-    use quorlock_tokio::Quarantine;
+    use quorlock_tokio::{Quarantine, QuarantineCause, Warning};
 
     use super::*;
 
@@ -454,8 +433,10 @@ mod tests {
             (&ready, &unable, false),
         ];
         for (now, before, is_told) in table {
-            let (now, before) = (LastReport::of(now), LastReport::of(before));
-            assert_eq!(now.differs(&before), is_told, "{now:?} after {before:?}");
+            let differs = differs(now, before, Duration::ZERO);
+            assert_eq!(differs, is_told, "{now:?} after {before:?}");
         }
+        let later = Duration::from_secs(10);
+        assert!(differs(&quarantined(20), &quarantined(20), later));
     }
 }
