@@ -1,7 +1,9 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
+use core::future::pending;
 use core::net::SocketAddr;
+use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use futures_util::future::{BoxFuture, FutureExt, Shared};
+use futures_util::future::{BoxFuture, Either, FutureExt, Shared, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_core::Endpoint;
 
@@ -64,6 +66,10 @@ impl fmt::Display for Address {
 
 /// The time between two attempts to connect, as RFC 8305 recommends.
 const APART: Duration = Duration::from_millis(250);
+
+/// The time after which an unanswered attempt is repeated. The kernel may repeat its packet only after 1, 3 and 7 s. So an outage
+/// of 1.2 s could last 3 s for the client.
+const AGAIN: Duration = Duration::from_millis(500);
 
 /// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
 pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
@@ -209,7 +215,8 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 
 /// Tries the addresses, and returns the first connection. The next attempt starts after [`APART`], or as soon as one fails.
 async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
-    let mut waiting = alternate(addresses).into_iter();
+    let addresses = alternate(addresses);
+    let mut waiting = addresses.iter().copied();
     let mut running = FuturesUnordered::new();
     let mut errors = Vec::new();
     loop {
@@ -217,7 +224,10 @@ async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<B
             running.push(async move { (address, runtime.connect_tcp(address).await) });
         }
         let ended = match waiting.len() {
-            0 => Ok(running.next().await),
+            0 => match select(running.next(), pin!(repeat(runtime, &addresses))).await {
+                Either::Left((ended, _)) => Ok(ended),
+                Either::Right((stream, _)) => return Ok(stream),
+            },
             _ => within(runtime, APART, running.next()).await,
         };
         match ended {
@@ -227,6 +237,22 @@ async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<B
             Err(_still_running) => {}
         }
     }
+}
+
+/// Tries the addresses in turn, one in each [`AGAIN`], until one accepts. This runs beside the first attempts, which a distant
+/// server may still answer, and which report the errors.
+async fn repeat(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> Box<dyn Stream> {
+    let mut next = runtime.timer(runtime.now() + AGAIN);
+    for address in addresses.iter().cycle() {
+        next.await;
+        next = runtime.timer(runtime.now() + AGAIN);
+        if let Either::Left((Ok(stream), _)) =
+            select(runtime.connect_tcp(*address), &mut next).await
+        {
+            return stream;
+        }
+    }
+    pending().await
 }
 
 /// Why no address could be reached.
@@ -262,8 +288,8 @@ mod tests {
     use crate::runtime::{Task, Timer};
     use crate::target::{NewestPrimary, Sentinels};
 
-    /// A runtime for four ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
-    /// connection is reported.
+    /// A runtime for five ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
+    /// connection is reported. 4 ignores the attempts of the first 700 ms, refuses them until 1.2 s, and then accepts them.
     #[derive(Debug)]
     struct Host {
         addresses: Vec<SocketAddr>,
@@ -324,6 +350,8 @@ mod tests {
                 0 => future::pending().await,
                 1 => Err(io::ErrorKind::ConnectionRefused.into()),
                 3 => Err(io::ErrorKind::ConnectionReset.into()),
+                4 if passed.as_millis() < 700 => future::pending().await,
+                4 if passed.as_millis() < 1_200 => Err(io::ErrorKind::ConnectionRefused.into()),
                 _ => Ok(Box::new(Connection)),
             }
         }
@@ -425,7 +453,18 @@ mod tests {
     fn as_long_as_one_is_silent_there_is_hope() {
         let (done, at) = dial(&["10.0.0.1:0", "10.0.0.2:1"]);
         assert_eq!(done, None);
-        assert_eq!(at.len(), 2);
+        assert_eq!(at[..2], tried(&[("10.0.0.1:0", 0), ("10.0.0.2:1", 250)]));
+    }
+
+    /// The kernel would repeat its first packet only after 3 s, and the holder of a default lease can't wait that long.
+    #[test]
+    fn an_unanswered_attempt_is_repeated_twice_a_second() {
+        let (done, at) = dial(&["10.0.0.1:4"]);
+        assert_eq!(done, Some(Ok(())));
+        assert_eq!(
+            at,
+            tried(&[0, 500, 1_000, 1_500].map(|it| ("10.0.0.1:4", it)))
+        );
     }
 
     /// On a busy machine, the connect or the first write notices it, and not the read.
