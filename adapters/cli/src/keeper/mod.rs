@@ -93,8 +93,7 @@ impl Keeper {
             .collect();
         let (ours, its) = UnixStream::pair()?;
         send_stdin(&ours, io::stdin().as_fd())?;
-        let in_terminal = std::fs::File::open("/dev/tty").is_ok();
-        let job = own_group().filter(|_| in_terminal);
+        let job = own_group().filter(|_| tree::has_terminal());
         let mut command = helper(KEEPER, "lock-keeper")?;
         if let Some(job) = job {
             command.arg(job.to_string());

@@ -394,6 +394,11 @@ pub(super) fn own_session() -> Option<Pid> {
     Pid::from_raw(nix::unistd::getsid(None).ok()?.as_raw())
 }
 
+/// Whether this process has a controlling terminal. A sandbox may lack /dev/tty, and systems other than Linux may lack /proc.
+pub(super) fn has_terminal() -> bool {
+    fs::File::open("/dev/tty").is_ok() || field::<i32>(getpid(), 7).is_some_and(|it| it != 0)
+}
+
 /// The process group of a process. `None` if the process is gone, or if its group is not in our PID namespace.
 pub(super) fn group_of(pid: Pid) -> Option<Pid> {
     // in the second case, the kernel answers 0, and `getpgid` of rustix panics

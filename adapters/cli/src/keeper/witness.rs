@@ -44,7 +44,8 @@ impl Witness {
         let process = helper(ARGUMENT, "lock-witness")?
             .stdin(its.try_clone()?)
             .stdout(its)
-            .stderr(Stdio::null())
+            // nothing reads this pipe; a sandbox may lack /dev/null
+            .stderr(Stdio::piped())
             .process_group(job.as_raw_pid())
             .spawn()?;
         Ok(Self {

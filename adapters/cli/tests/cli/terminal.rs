@@ -149,6 +149,29 @@ fn the_command_reads_from_the_terminal() {
     }
 }
 
+/// As in a sandbox with an empty /dev. Outside the terminal's job, the command would be stopped, and would keep the lock.
+#[test]
+fn the_command_reads_from_the_terminal_without_dev_tty() {
+    let start = |command| {
+        let script = format!("mount -t tmpfs none /dev && {command}");
+        format!("unshare --user --map-root-user --mount sh -c '{script}'\n")
+    };
+    let tried = Command::new("sh").args(["-c", &start("true")]).output();
+    if !tried.is_ok_and(|it| it.status.success()) {
+        println!("LEFT OUT: namespaces are not allowed here");
+        return;
+    }
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = "touch ready; read word; echo \"got $word\" > part; mv part word";
+    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+    shell.press(&start("sh start"));
+    shell.marks().wait_for("ready");
+    shell.press("hello\n");
+    assert_eq!(shell.marks().wait_for("word"), "got hello\n");
+    wait_for_death(shell.marks().pid("quorlock"));
+}
+
 /// A prompt for a password turns the echo off. An interactive shell also takes the terminal away from the script that has started it.
 #[test]
 fn the_terminal_is_restored_unless_the_command_ends_by_itself() {
