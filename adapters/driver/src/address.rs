@@ -239,20 +239,25 @@ async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<B
     }
 }
 
-/// Tries the addresses in turn, one in each [`AGAIN`], until one accepts. This runs beside the first attempts, which a distant
-/// server may still answer, and which report the errors.
+/// Tries all addresses once in each [`AGAIN`], until one accepts. This runs beside the first attempts, which a distant server may
+/// still answer, and which report the errors.
 async fn repeat(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> Box<dyn Stream> {
-    let mut next = runtime.timer(runtime.now() + AGAIN);
-    for address in addresses.iter().cycle() {
-        next.await;
-        next = runtime.timer(runtime.now() + AGAIN);
-        if let Either::Left((Ok(stream), _)) =
-            select(runtime.connect_tcp(*address), &mut next).await
-        {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        let accepted = async {
+            while let Some(ended) = attempts.next().await {
+                if let Ok(stream) = ended {
+                    return stream;
+                }
+            }
+            pending().await
+        };
+        if let Ok(stream) = within(runtime, AGAIN, accepted).await {
             return stream;
         }
+        attempts.clear();
+        attempts.extend(addresses.iter().map(|it| runtime.connect_tcp(*it)));
     }
-    pending().await
 }
 
 /// Why no address could be reached.
@@ -312,19 +317,19 @@ mod tests {
         }
     }
 
-    /// Fires at the second poll, so that others run first.
+    /// Fires at the second poll, so that others run first. Like the timer of smol, it fires only once.
     struct Late {
         span: Duration,
         passed: Arc<Mutex<Duration>>,
-        looked: bool,
+        polls: u32,
     }
 
     impl Future for Late {
         type Output = ();
 
         fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-            if !self.looked {
-                self.looked = true;
+            self.polls += 1;
+            if self.polls != 2 {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -366,7 +371,7 @@ mod tests {
             Box::pin(Late {
                 span: at - self.started,
                 passed: Arc::clone(&self.passed),
-                looked: false,
+                polls: 0,
             })
         }
 
@@ -465,6 +470,10 @@ mod tests {
             at,
             tried(&[0, 500, 1_000, 1_500].map(|it| ("10.0.0.1:4", it)))
         );
+        let (done, at) = dial(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:4", "10.0.0.4:1"]);
+        assert_eq!(done, Some(Ok(())));
+        let times = at.iter().filter(|it| it.0 == "10.0.0.3:4").map(|it| it.1);
+        assert_eq!(times.collect::<Vec<_>>(), [0, 750, 1_250]);
     }
 
     /// On a busy machine, the connect or the first write notices it, and not the read.
