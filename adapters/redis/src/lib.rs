@@ -94,9 +94,6 @@ const BEFORE_WAITS: usize = 8 * 1024;
 /// The start of an encoded `WAITAOF`.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n";
 
-/// The answer to `HELLO` if redis-rs could not log in.
-const REFUSED_LOGIN: &str = "-WRONGPASS the server has refused the login, and redis-rs does not try again: make a new connection\r\n";
-
 /// A connection of [`redis`] that several tasks can use.
 pub trait Connection: ConnectionLike + Clone + Send + Sync + 'static {}
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Connection for C {}
@@ -211,9 +208,9 @@ impl<C: Connection> Runtime for SharedConnections<C> {
             let _context = self.for_redis_rs.enter();
             asked.poll_unpin(cx)
         });
-        // a refused login is the answer to the handshake, so that the client knows that waiting does not help
+        // a refusal becomes the answer to the handshake, so that the client knows that waiting does not help
         if let Err(error) = answer.await
-            && !is_refused_login(&error)
+            && refusal(&error).is_none()
         {
             return Err(explained(error));
         }
@@ -319,10 +316,11 @@ impl<C: Connection> Commands<C> {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
             let mut values = match values.await {
-                Err(error) if is_hello && is_refused_login(&error) => {
-                    return Ok(REFUSED_LOGIN.into());
+                Ok(values) => values,
+                Err(error) => {
+                    let answer = refusal(&error).filter(|_| is_hello);
+                    return answer.ok_or_else(|| explained(error));
                 }
-                values => values.map_err(explained)?,
             };
             let counts = values.split_off(values.len().saturating_sub(waits));
             let mut values = values.into_iter();
@@ -431,10 +429,23 @@ impl<C: Connection> Stream for Commands<C> {
     }
 }
 
-/// Whether the server has refused the last attempt of redis-rs to log in.
-fn is_refused_login(error: &RedisError) -> bool {
-    error.kind() == redis::ErrorKind::AuthenticationFailed
-        || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"))
+/// The answer to `HELLO`, if the server has refused the login or the database in the last attempt of redis-rs to connect.
+fn refusal(error: &RedisError) -> Option<BytesMut> {
+    let is_login = error.kind() == redis::ErrorKind::AuthenticationFailed
+        || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"));
+    // the client recognises a permanent error by these first words
+    let what = if is_login {
+        "WRONGPASS the server has refused the login".to_owned()
+    } else if error.to_string().contains("refused to switch database") {
+        let detail = error.detail().unwrap_or("no reason given");
+        format!("ERR SELECT is not allowed ({detail})")
+    } else {
+        return None;
+    };
+    let text = format!("{what}, and redis-rs does not try again: make a new connection");
+    let mut answer = BytesMut::new();
+    encode::error(&mut answer, text.as_bytes());
+    Some(answer)
 }
 
 /// Adds the settings of redis-rs to a timeout. Otherwise a user would look for the limit in [`Timing`].

@@ -376,21 +376,24 @@ fn the_advised_settings_outlast_a_change_of_the_password() {
 
 /// redis-rs keeps the refusal, so a waiter would wait in vain.
 #[test]
-fn a_wrong_password_ends_the_wait() {
+fn a_wrong_password_or_database_ends_the_wait() {
     let options = Options::new().with_line("requirepass right");
     let server = Server::start(&options);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        for (login, protocol) in [(":wrong@", 2), (":wrong@", 3), ("", 2), ("", 3)] {
-            let url = format!("redis://{login}{}?protocol={protocol}", server.address());
+        let urls = [(":wrong@", 0), ("", 0), (":right@", 99)].map(|(login, db)| {
+            [2, 3].map(|it| format!("redis://{login}{}/{db}?protocol={it}", server.address()))
+        });
+        for url in urls.as_flattened() {
             let config = ConnectionManagerConfig::new().set_number_of_retries(0);
-            let redis = redis::Client::open(url).unwrap();
+            let redis = redis::Client::open(url.as_str()).unwrap();
             let connection = redis.get_connection_manager_lazy(config).unwrap();
             let builder = quorlock_redis::builder([("node", connection)]).unwrap();
             let request = builder.build().unwrap().lock("k");
             let error = request.acquire_within(Duration::from_secs(3)).await;
             let error = error.unwrap_err();
             let is_rejected = matches!(error, AcquireError::Rejected { .. });
-            assert!(is_rejected, "{login} {protocol}: {error}");
+            assert!(is_rejected, "{url}: {error}");
+            assert_eq!(url.contains("/99"), error.to_string().contains("DB index"));
         }
     });
 }
