@@ -17,8 +17,9 @@
 //! # }
 //! ```
 //!
-//! The connection must be a `ConnectionManager`, or a `MultiplexedConnection`. That one does not reconnect, so limit your waits
-//! with `acquire_within`. `quorlock-tokio` has the same client with its own connections. If the locks use your connections:
+//! The connection must be a `ConnectionManager`, or a `MultiplexedConnection`. A `MultiplexedConnection` does not reconnect, so
+//! limit your waits with `acquire_within`. `quorlock-tokio` has the same client with its own connections. If the locks use your
+//! connections:
 //! - **Set `set_max_delay`, as above.** By default, a `ConnectionManager` pauses for up to several seconds between its attempts to
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
 //! - **Set `set_number_of_retries` too**, because short pauses use the retries up sooner. If the server refuses the last attempt,
@@ -32,7 +33,7 @@
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
-//! - If the next command is a single try, that try fails, although the server may have been back for seconds. With
+//! - After a connection has ended unnoticed, the next single try fails, although the server may have been back for seconds. With
 //!   `?protocol=resp3` in the URL, redis-rs connects again by itself, which avoids this.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
 //! - **If grants wait for replicas, `WAIT` blocks your connection**, and your own commands with it. Set `set_response_timeout`
