@@ -166,9 +166,8 @@ impl ServerError {
         self.message.split(' ').next().unwrap_or_default()
     }
 
-    /// The first 256 bytes of the error, made printable, and `...` if there were more.
-    /// The text begins with the code word, even if Redis 6 has put other words
-    /// before it.
+    /// The first 256 bytes of the error, made printable, and `...` if there were more. The text begins with the code word, even if
+    /// Redis 6 has put other words before it.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
