@@ -24,7 +24,7 @@
 //!   connect. Then an outage of 5 s can cost a lock with a lease of 10 s.
 //! - **Set `set_number_of_retries` too**, because short pauses use the retries up sooner. If the server refuses the last attempt,
 //!   for example while its password changes, redis-rs keeps that error and never connects again. The retries above last about half
-//!   a minute. Your own commands wait meanwhile, and a wrong password is reported only then: waiters fail with
+//!   a minute. Your own commands wait meanwhile, and a wrong password or database is reported only then: waiters fail with
 //!   [`AcquireError::Rejected`].
 //! - **Put the database into the URL.** After a `SELECT` of your own, redis-rs goes back to the database of the URL when it connects
 //!   again. The client can't notice that, and two clients can then hold a lock. Do not send `RESET` either, and send `MULTI` only in
@@ -33,7 +33,7 @@
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
-//! - After a connection has ended unnoticed, the next single try fails, although the server may have been back for seconds. With
+//! - After a connection has ended unnoticed, the next `try_acquire` fails, although the server may have been back for seconds. With
 //!   `?protocol=resp3` in the URL, redis-rs connects again by itself, which avoids this.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
 //! - **If grants wait for replicas, `WAIT` blocks your connection**, and your own commands with it. Set `set_response_timeout`
@@ -434,12 +434,12 @@ impl<C: Connection> Stream for Commands<C> {
 fn refusal(error: &RedisError) -> Option<BytesMut> {
     let is_login = error.kind() == redis::ErrorKind::AuthenticationFailed
         || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"));
-    // the client recognises a permanent error by these first words
+    // the client recognises a permanent error by its first word
     let what = if is_login {
         "WRONGPASS the server has refused the login".to_owned()
     } else if error.to_string().contains("refused to switch database") {
         let detail = error.detail().unwrap_or("no reason given");
-        format!("ERR SELECT is not allowed ({detail})")
+        format!("DENIED the server has refused to select the database ({detail})")
     } else {
         return None;
     };
