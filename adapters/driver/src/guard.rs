@@ -244,8 +244,8 @@ impl Guard {
         }
     }
 
-    /// Returns a future that is ready when the lock is lost, before [`valid_until`](Self::valid_until) at the latest. It
-    /// does not borrow the guard.
+    /// Returns a future that is ready when the lock is lost, or shortly before [`valid_until`](Self::valid_until). If the process
+    /// is paused at that moment, for example by a CPU quota, it learns of the loss late. The future does not borrow the guard.
     pub fn lost(&self) -> LostFuture {
         LostFuture {
             client: Arc::clone(&self.handle.state),

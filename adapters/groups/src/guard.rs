@@ -85,8 +85,8 @@ impl MultiGuard {
         }
     }
 
-    /// Returns a future that is ready when one of the locks is lost, at [`valid_until`](Self::valid_until) at the latest. It says
-    /// which lock was lost, and does not borrow the guard.
+    /// Returns a future that is ready when one of the locks is lost, as [`Guard::lost`] does. It says which lock was lost,
+    /// and does not borrow the guard.
     pub fn lost(&self) -> MultiLostFuture {
         let lost = |guard: &Guard| Part::of(guard, guard.lost());
         MultiLostFuture {
