@@ -301,7 +301,7 @@ pub enum UrlFault {
     #[error("the port must be a number from 1 to 65535")]
     Port,
     /// The text before the last `@` has a parameter such as `password=`. So that `@` is probably a part of its value.
-    #[error("write `@` in a query as %40. If the `=` is part of a password, write it as %3D")]
+    #[error("write `@` in a query as %40, and `=` in a password as %3D")]
     QueryAt,
     /// A parameter follows the path without a `?`. Or the name of the primary contains `&` or `=` without an escape.
     #[error("write `?` before the first parameter, and `&` before the others")]
