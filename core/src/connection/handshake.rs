@@ -22,7 +22,7 @@ use quorlock_resp::{DecodeError, Value, encode};
 
 use super::other_server::OtherServer;
 use crate::cluster::slots_reply;
-use crate::config::{Credentials, NodeConfig};
+use crate::config::NodeConfig;
 use crate::nodes::server_info::{RunId, ServerInfo, eviction};
 use crate::time::Instant;
 use crate::wire::key_names::COUNTERS;
@@ -116,9 +116,8 @@ impl Handshake {
     /// Starts with `HELLO 3`, with credentials and a name if there are any.
     pub(crate) fn start(config: &NodeConfig, needs: Needs, out: &mut BytesMut) -> Self {
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
-        if let Some(Credentials { username, password }) = &config.credentials {
-            let user = username.as_deref().unwrap_or("default");
-            hello.extend([b"AUTH", user.as_bytes(), password.as_bytes()]);
+        if let Some(credentials) = &config.credentials {
+            hello.extend(credentials.auth_with_user());
         }
         if let Some(name) = &config.client_name {
             hello.extend([b"SETNAME", name.as_bytes()]);

@@ -8,6 +8,7 @@ use core::mem;
 use core::time::Duration;
 
 use bytes::BytesMut;
+use quorlock_resp::encode;
 
 use super::Session;
 use crate::cluster::endpoint::Endpoint;
@@ -189,12 +190,13 @@ impl Link {
     /// Sends `AUTH` with the credentials that were set last.
     pub(crate) fn log_in(&mut self, now: Instant) {
         if let Some(credentials) = &self.session.config.credentials {
-            let (mut command, mut credentials) = (BytesMut::new(), credentials.clone());
+            let mut command = BytesMut::new();
             if self.session.info().pushes {
                 // as `HELLO` has done; a server without a password refuses an `AUTH` that names no user
-                credentials.username.get_or_insert_with(|| "default".into());
+                encode::command(&mut command, &credentials.auth_with_user());
+            } else {
+                credentials.encode(&mut command);
             }
-            credentials.encode(&mut command);
             self.session.send(now, NodeRequest::Login, &command);
             // Some servers never answer a wrong `AUTH` (redis #15640). Then the client takes the reply to this `TIME` for that
             // answer. It is not `OK`, so the login fails.
