@@ -284,8 +284,10 @@ impl<C: Connection> Commands<C> {
     /// The `waits` go last. If Valkey 9.1 reads one together with half of a later command, it stops answering (valkey #4531).
     fn send(&mut self, commands: &[Frame], waits: &[Frame]) {
         let (mut pipeline, mut are_sent) = (redis::pipe(), Vec::new());
+        let mut is_hello = commands.len() == 1;
         for command in commands {
             let words = words(command);
+            is_hello &= matches!(*words, [b"HELLO", ..]);
             let is_sent = !matches!(
                 *words,
                 [
@@ -312,7 +314,6 @@ impl<C: Connection> Commands<C> {
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
         let waits = waits.len();
-        let is_hello = matches!(commands, [only] if matches!(*words(only), [b"HELLO", ..]));
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
