@@ -1,7 +1,7 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
-use core::future::pending;
+use core::future::ready;
 use core::net::SocketAddr;
 use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::{BoxFuture, Either, FutureExt, Shared, select};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesUnordered, StreamExt, pending};
 use quorlock_core::Endpoint;
 
 use crate::runtime::{Runtime, Stream, within};
@@ -242,21 +242,15 @@ async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<B
 /// Tries all addresses once in each [`AGAIN`], until one accepts. This runs beside the first attempts, which a distant server may
 /// still answer, and which report the errors.
 async fn repeat(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> Box<dyn Stream> {
-    let mut attempts = FuturesUnordered::new();
+    runtime.timer(runtime.now() + AGAIN).await;
     loop {
-        let accepted = async {
-            while let Some(ended) = attempts.next().await {
-                if let Ok(stream) = ended {
-                    return stream;
-                }
-            }
-            pending().await
-        };
-        if let Ok(stream) = within(runtime, AGAIN, accepted).await {
+        let attempts = addresses.iter().map(|it| runtime.connect_tcp(*it));
+        let attempts: FuturesUnordered<_> = attempts.collect();
+        // even if all attempts fail at once, the next ones wait for their time
+        let mut accepted = attempts.filter_map(|it| ready(it.ok())).chain(pending());
+        if let Ok(Some(stream)) = within(runtime, AGAIN, accepted.next()).await {
             return stream;
         }
-        attempts.clear();
-        attempts.extend(addresses.iter().map(|it| runtime.connect_tcp(*it)));
     }
 }
 
