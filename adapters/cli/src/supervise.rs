@@ -36,7 +36,7 @@ const SPREAD: Duration = Duration::from_millis(5);
 /// too. A debugger may hold the keeper, for example.
 const KEEPER_IS_LATE: Duration = Duration::from_millis(20);
 
-/// Signals that do not end the wait for the lock.
+/// Signals that neither end the wait for the lock nor keep the command from starting.
 const HARMLESS: [Signal; 3] = [Signal::CONT, Signal::URG, Signal::WINCH];
 
 /// How the command has ended.
@@ -70,7 +70,7 @@ impl Supervisor {
     }
 
     /// Returns an error if a signal or the death of the keeper ends the wait for the lock `keys`. Each poll looks for signals, even
-    /// if the event loop has not reported them yet. So a signal that comes just before the grant keeps the command from starting.
+    /// if the event loop has not reported them yet. So an early signal keeps the request from using up a ticket.
     pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>, keys: &Keys) -> Poll<Failed> {
         if self.signals_came.poll_read_ready(cx).is_ready() {
             drain(&self.signals_came);
@@ -96,7 +96,7 @@ impl Supervisor {
     /// unless the keeper has begun to end the processes.
     ///
     /// # Errors
-    /// The command can't be started, or the keeper has failed or was killed.
+    /// The command can't be started, a signal has come before its start, or the keeper has failed or was killed.
     pub(crate) async fn run(
         &mut self,
         args: &RunArgs,
@@ -165,6 +165,9 @@ impl Supervisor {
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
                     Some(FromKeeper::Ready) => {
+                        // the event loop may not have reported these yet
+                        let signals = self.signals.take().collect();
+                        self.pass_on(signals, was_started).await?;
                         was_started = true;
                         self.keeper.tell(&ToKeeper::Go).await;
                     }
@@ -175,15 +178,7 @@ impl Supervisor {
                         return Err(keeper_died(was_started, cause));
                     }
                 },
-                signals = next_signals(&self.signals_came, &mut self.signals) => {
-                    for signal in signals {
-                        if signal == Signal::CHILD {
-                            self.keeper.tend_children();
-                        } else {
-                            self.keeper.tell(&ToKeeper::Signal(signal.as_raw())).await;
-                        }
-                    }
-                }
+                signals = next_signals(&self.signals_came, &mut self.signals) => self.pass_on(signals, was_started).await?,
                 part = &mut until_lost, if lost.is_none() => {
                     let until = part.told.valid_until.min(guard.valid_until());
                     let now = Moment::now();
@@ -196,6 +191,26 @@ impl Supervisor {
                 }
             }
         }
+    }
+
+    /// Tells the keeper of signals for the command.
+    ///
+    /// # Errors
+    /// A signal has come before the start of the command. The command must not start then: it would begin its work before it gets
+    /// the signal.
+    async fn pass_on(&mut self, signals: Vec<Signal>, was_started: bool) -> Result<(), Failed> {
+        for signal in signals {
+            let number = signal.as_raw();
+            if signal == Signal::CHILD {
+                self.keeper.tend_children();
+            } else if was_started || HARMLESS.contains(&signal) {
+                self.keeper.tell(&ToKeeper::Signal(number)).await;
+            } else {
+                let error = format!("the command was not started, because of signal {number}");
+                return Err(Failed::new(Exit::by_signal(number), error));
+            }
+        }
+        Ok(())
     }
 }
 

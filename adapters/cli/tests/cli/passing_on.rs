@@ -176,6 +176,8 @@ fn a_signal_is_not_lost_while_its_handler_is_installed() {
     command.env("LD_PRELOAD", library);
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+    // a request for the lock would use up a ticket
+    assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
 }
 
 #[test]
@@ -186,7 +188,7 @@ fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
         let mut server = Connection::to(&fleet[0]);
         server.call(&["SET", "key", "other"]);
         server.call(&["CONFIG", "RESETSTAT"]);
-        let running = Running::start(run_on(&fleet.urls(), &["key", "true"]));
+        let running = Running::start(run_on(&fleet.urls(), &["key", "echo", "ran"]));
         wait_until("a waiting quorlock", || {
             (commands(&fleet[0]) > 0).then_some(())
         });
@@ -197,8 +199,58 @@ fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
         running.signal(Signal::TERM);
         running.signal(Signal::CONT);
         let outcome = running.finish();
-        assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
-        assert!(!outcome.stderr.contains("acquired"), "{}", outcome.stderr);
+        let ended = (outcome.code(), outcome.stdout.as_str());
+        assert_eq!(ended, (143, ""), "{}", outcome.stderr);
+        assert_empty(&fleet);
+    }
+}
+
+/// A library that sends `SIGTERM` to `quorlock` just before that or its keeper writes the text `SIGNAL_AT`.
+const SIGNAL_AT_TEXT: &str = r#"
+    #define _GNU_SOURCE
+    #include <dlfcn.h>
+    #include <signal.h>
+    #include <stdio.h>
+    #include <stdlib.h>
+    #include <string.h>
+    #include <sys/socket.h>
+    #include <unistd.h>
+
+    __attribute__((constructor)) static void note_first_process(void) {
+        char pid[16];
+        snprintf(pid, sizeof pid, "%d", getpid());
+        setenv("FIRST_PROCESS", pid, 0);
+    }
+
+    static void look_at(const void *bytes, size_t length) {
+        const char *text = getenv("SIGNAL_AT");
+        if (memmem(bytes, length, text, strlen(text))) kill(atoi(getenv("FIRST_PROCESS")), SIGTERM);
+    }
+
+    ssize_t write(int to, const void *bytes, size_t length) {
+        look_at(bytes, length);
+        return ((__typeof__(write) *)dlsym(RTLD_NEXT, "write"))(to, bytes, length);
+    }
+
+    ssize_t send(int to, const void *bytes, size_t length, int flags) {
+        look_at(bytes, length);
+        return ((__typeof__(send) *)dlsym(RTLD_NEXT, "send"))(to, bytes, length, flags);
+    }
+"#;
+
+#[test]
+fn a_signal_between_the_grant_and_the_start_keeps_the_command_from_starting() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let library = preload(&marks, SIGNAL_AT_TEXT);
+    // the first and the last step on the way to the start
+    for text in ["acquired", r#""Ready""#] {
+        let mut command = run_on(&fleet.urls(), &["key", "echo", "ran"]);
+        command.env("LD_PRELOAD", &library).env("SIGNAL_AT", text);
+        let outcome = outcome(command);
+        let ended = (outcome.code(), outcome.stdout.as_str());
+        assert_eq!(ended, (143, ""), "{text}: {}", outcome.stderr);
+        assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
         assert_empty(&fleet);
     }
 }
