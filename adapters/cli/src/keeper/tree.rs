@@ -230,7 +230,11 @@ pub(super) fn error_number(error: &io::Error) -> i32 {
 fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
     // the last resort, if both `quorlock` and the keeper are killed
     #[cfg(target_os = "linux")]
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    {
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+        // That signal does not come if the keeper has died already. Then even an empty message fails.
+        rustix::net::send(keeper, &[], rustix::net::SendFlags::NOSIGNAL)?;
+    }
     rustix::stdio::dup2_stdin(receive_stdin(keeper)?)?;
     let (program, arguments) = words.split_first().ok_or(ErrorKind::InvalidInput)?;
     let error = Command::new(program).args(arguments).exec();

@@ -210,6 +210,42 @@ fn the_command_dies_if_both_quorlock_and_the_keeper_are_killed() {
     wait_for_death(pid);
 }
 
+/// A library that stops the starter before its first step, until the order to run the command has come.
+const SLOW_STARTER: &str = r#"
+    #define _GNU_SOURCE
+    #include <errno.h>
+    #include <poll.h>
+    #include <stdlib.h>
+    #include <string.h>
+    #include <unistd.h>
+
+    __attribute__((constructor)) static void wait_for_test(void) {
+        if (strcmp(program_invocation_short_name, "lock-starter")) return;
+        poll(&(struct pollfd){0, POLLIN}, 1, -1);
+        if (system("echo $PPID > part; mv part pid; while [ -e pid ]; do sleep 0.01; done")) abort();
+    }
+"#;
+
+/// The kernel kills the starter with the keeper only after the starter has asked for that.
+#[test]
+fn the_command_does_not_start_if_both_quorlock_and_the_keeper_were_just_killed() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let mut command = run_on(&fleet.urls(), &["key", "touch", "ran"]);
+    command.env("LD_PRELOAD", preload(&marks, SLOW_STARTER));
+    command.current_dir(marks.directory());
+    let running = Running::start(command);
+    let starter = marks.pid("pid");
+    let keeper = parent(starter);
+    running.signal(Signal::STOP);
+    kill_process(keeper, Signal::KILL).unwrap();
+    running.signal(Signal::KILL);
+    wait_for_death(keeper);
+    fs::remove_file(marks.path("pid")).unwrap();
+    wait_for_death(starter);
+    assert!(!marks.path("ran").exists());
+}
+
 /// Leaves a process without free file descriptors, so that it can't search /proc. `poll` fails if the limit is any lower.
 fn take_descriptors(of: Pid) {
     limit_descriptors(of, 5);
