@@ -14,7 +14,7 @@ use signal_hook::low_level::emulate_default_handler;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exit {
     status: u8,
-    /// The signal that has ended the command, or the wait for the lock.
+    /// The signal that has ended the command or the wait for the lock, or has kept the command from starting.
     signal: Option<i32>,
 }
 

@@ -70,7 +70,7 @@ impl Supervisor {
     }
 
     /// Returns an error if a signal or the death of the keeper ends the wait for the lock `keys`. Each poll looks for signals, even
-    /// if the event loop has not reported them yet. So an early signal keeps the request from using up a ticket.
+    /// if the event loop has not reported them yet. So after an early signal, no request is sent, and a ticket stays valid.
     pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>, keys: &Keys) -> Poll<Failed> {
         if self.signals_came.poll_read_ready(cx).is_ready() {
             drain(&self.signals_came);
@@ -196,8 +196,8 @@ impl Supervisor {
     /// Tells the keeper of signals for the command.
     ///
     /// # Errors
-    /// A signal has come before the start of the command. The command must not start then: it would begin its work before it gets
-    /// the signal.
+    /// A signal has come before the start of the command. The command must not start then, because it would begin its work before
+    /// it gets the signal.
     async fn pass_on(&mut self, signals: Vec<Signal>, was_started: bool) -> Result<(), Failed> {
         for signal in signals {
             let number = signal.as_raw();
@@ -206,6 +206,7 @@ impl Supervisor {
             } else if was_started || HARMLESS.contains(&signal) {
                 self.keeper.tell(&ToKeeper::Signal(number)).await;
             } else {
+                self.keeper.cancel().await;
                 let error = format!("the command was not started, because of signal {number}");
                 return Err(Failed::new(Exit::by_signal(number), error));
             }

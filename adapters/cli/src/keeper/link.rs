@@ -23,6 +23,8 @@ use crate::report::LeftRunning;
 /// A message from `quorlock` to the keeper.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum ToKeeper {
+    /// Kill the starter, because `quorlock` has received a signal before it has sent [`Go`](Self::Go).
+    Cancel,
     /// The new deadline, after the lease was renewed or lost.
     Deadline(Deadline),
     /// The answer to [`FromKeeper::Ready`]: let the command run.
@@ -85,7 +87,7 @@ pub(crate) enum Ending {
     Deadline,
     /// The deadline has come while `quorlock` was stopped, for example by Ctrl-Z. So the lease was not renewed.
     Suspended,
-    /// `quorlock` or the command was killed, or `--background kill` is set.
+    /// `quorlock` or the command was killed, the start was cancelled, or `--background kill` is set.
     Killed,
 }
 

@@ -44,6 +44,9 @@ pub(crate) use tree::own_group;
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";
 
+/// How long the keeper may take to cancel the start of the command, on a busy machine.
+const TIME_TO_CANCEL: Duration = Duration::from_millis(200);
+
 /// Runs the keeper, the starter or the witness, if this process is one of them.
 pub(crate) fn run_helper() -> Option<Result<Exit, Failed>> {
     let mut arguments = std::env::args_os().skip(1);
@@ -126,6 +129,18 @@ impl Keeper {
     pub(crate) async fn news(&mut self) -> Option<FromKeeper> {
         let line = self.news.next_line().await.ok()??;
         serde_json::from_str(&line).ok()
+    }
+
+    /// Lets the keeper end the starter and the witness, and waits briefly until it has done that. If it hangs, these processes end
+    /// after `self` is dropped.
+    pub(crate) async fn cancel(&mut self) {
+        // the keeper may be stopped
+        self.tend_children();
+        let ended = async {
+            self.tell(&ToKeeper::Cancel).await;
+            while self.news().await.is_some() {}
+        };
+        let _ = tokio::time::timeout(TIME_TO_CANCEL, ended).await;
     }
 
     /// Handles `SIGCHLD`: continues a keeper that was stopped. The first process of a container also gets the orphans of

@@ -443,6 +443,7 @@ impl Supervision {
         let (orders, is_open) = read_orders(&mut self.orders, &mut self.order);
         for order in orders {
             match order {
+                ToKeeper::Cancel => self.end(Duration::ZERO, &[]),
                 ToKeeper::Deadline(Deadline { kill, .. }) if self.ending.is_some() => {
                     self.deadline.kill = self.deadline.kill.min(kill);
                 }

@@ -210,7 +210,7 @@ fn the_command_dies_if_both_quorlock_and_the_keeper_are_killed() {
     wait_for_death(pid);
 }
 
-/// A library that stops the starter before its first step, until the order to run the command has come.
+/// A library that delays the starter until the order to run the command has come, and the test has removed the file `pid`.
 const SLOW_STARTER: &str = r#"
     #define _GNU_SOURCE
     #include <errno.h>
@@ -226,7 +226,7 @@ const SLOW_STARTER: &str = r#"
     }
 "#;
 
-/// The kernel kills the starter with the keeper only after the starter has asked for that.
+/// The keeper dies before the starter has set its death signal.
 #[test]
 fn the_command_does_not_start_if_both_quorlock_and_the_keeper_were_just_killed() {
     let _turn = turn::take();

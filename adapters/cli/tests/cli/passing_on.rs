@@ -205,7 +205,7 @@ fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
     }
 }
 
-/// A library that sends `SIGTERM` to `quorlock` just before that or its keeper writes the text `SIGNAL_AT`.
+/// A library that sends `SIGTERM` to `quorlock` just before `quorlock` or its keeper writes the text `SIGNAL_AT`.
 const SIGNAL_AT_TEXT: &str = r#"
     #define _GNU_SOURCE
     #include <dlfcn.h>
@@ -243,8 +243,8 @@ fn a_signal_between_the_grant_and_the_start_keeps_the_command_from_starting() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let library = preload(&marks, SIGNAL_AT_TEXT);
-    // the first and the last step on the way to the start
-    for text in ["acquired", r#""Ready""#] {
+    // the order to prepare the command, and the keeper's answer
+    for text in [r#""Start""#, r#""Ready""#] {
         let mut command = run_on(&fleet.urls(), &["key", "echo", "ran"]);
         command.env("LD_PRELOAD", &library).env("SIGNAL_AT", text);
         let outcome = outcome(command);

@@ -7,7 +7,7 @@ use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 use serde_json::json;
 
-use super::support::{Marks, Running, outcome, preload, run_on, wait_for_key};
+use super::support::{Marks, Running, assert_empty, outcome, preload, run_on, wait_for_key};
 use super::terminal::Shell;
 
 /// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
@@ -117,6 +117,19 @@ fn a_signal_to_all_processes_just_before_the_start_of_the_command_is_not_lost() 
     let words = ["key", "sleep", "3"];
     let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
     assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+}
+
+/// The keeper hangs like this if its new child is stopped before its `exec`, and only `quorlock` is continued.
+#[test]
+fn a_signal_ends_quorlock_while_the_keeper_hangs_before_the_start() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let instead = "kill(getppid(), SIGTERM); sleep(20); SPAWN;";
+    let words = ["key", "true"];
+    let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
+    assert_eq!(outcome.code(), 143, "{}", outcome.stderr);
+    assert!(outcome.took.as_secs() < 10, "{:?}", outcome.took);
+    assert_empty(&fleet);
 }
 
 /// Ctrl-Z stops `quorlock` and the new child before its `exec`, and the keeper waits for that child. After `fg`, the child
