@@ -150,6 +150,13 @@ impl Supervisor {
         loop {
             tokio::select! {
                 biased;
+                // a loss comes first, so that the keeper knows it before `Go`
+                part = &mut until_lost, if lost.is_none() => {
+                    let until = part.told.valid_until.min(guard.valid_until());
+                    let now = Moment::now();
+                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
+                    lost = Some(part);
+                }
                 news = self.keeper.news() => match news {
                     Some(FromKeeper::Ended(mut ended)) => {
                         if has_killed.get() && ended.ending != Some(Ending::Suspended) {
@@ -179,12 +186,6 @@ impl Supervisor {
                     }
                 },
                 signals = next_signals(&self.signals_came, &mut self.signals) => self.pass_on(signals, was_started).await?,
-                part = &mut until_lost, if lost.is_none() => {
-                    let until = part.told.valid_until.min(guard.valid_until());
-                    let now = Moment::now();
-                    self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
-                    lost = Some(part);
-                }
                 deadline = next_deadline(guard, rule, told), if lost.is_none() => {
                     self.keeper.tell(&ToKeeper::Deadline(deadline)).await;
                     told = deadline;

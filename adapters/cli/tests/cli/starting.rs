@@ -180,6 +180,46 @@ fn a_command_that_was_not_started_gets_no_time_to_clean_up() {
     assert!(held < 8_000.0, "{}", outcome.stderr);
 }
 
+/// The main thread of `quorlock` is slow. It finds the loss and the keeper's answer in the same turn of its event loop.
+#[test]
+fn the_command_does_not_start_after_a_known_loss() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <string.h>
+        #include <sys/epoll.h>
+        #include <sys/socket.h>
+        #include <unistd.h>
+
+        static __thread int has_sent_start;
+
+        ssize_t send(int to, const void *bytes, size_t length, int flags) {
+            ssize_t sent = sendto(to, bytes, length, flags, 0, 0);
+            has_sent_start |= memmem(bytes, length, "\"Start\"", 7) != 0;
+            /* the next order comes too late to keep the command from starting */
+            if (memmem(bytes, length, "\"Go\"", 4)) usleep(300000);
+            return sent;
+        }
+
+        int epoll_wait(int poll, struct epoll_event *events, int most, int timeout) {
+            /* the first renewal comes after at most 2 s */
+            if (has_sent_start) sleep(3);
+            has_sent_start = 0;
+            return epoll_pwait(poll, events, most, timeout, 0);
+        }"#;
+    let words = ["--json", "--ttl", "6s", "key", "echo", "ran"];
+    let mut command = run_on(&fleet.urls(), &words);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    let running = Running::start(command);
+    wait_for_key(&fleet, "key");
+    Connection::to(&fleet[0]).call(&["SET", "key", "other"]);
+    let outcome = running.finish();
+    let ended = (outcome.code(), outcome.stdout.as_str());
+    assert_eq!(ended, (74, ""), "{}", outcome.stderr);
+    assert_eq!(outcome.event("lost")["cause"], "another owner has it");
+}
+
 /// `quorlock` is stopped while it reports the grant, before the keeper knows the command.
 #[test]
 fn the_command_does_not_start_if_the_lease_ends_right_after_the_grant() {
