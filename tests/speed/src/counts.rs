@@ -30,9 +30,9 @@ const PAIRS: [usize; 2] = [640, 1_920];
 
 /// What a pair may take in the client: nodes, tasks, instructions, allocations.
 const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
-    (1, 64, 20_700.0, 2.1),
-    (5, 64, 29_500.0, 2.1),
-    (5, 1, 88_000.0, 2.1),
+    (1, 64, 17_000.0, 2.1),
+    (5, 64, 24_300.0, 2.1),
+    (5, 1, 74_000.0, 2.1),
 ];
 
 /// How many locks a client takes together, so that it combines their commands.
