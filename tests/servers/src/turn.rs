@@ -1,6 +1,7 @@
 //! Runs tests that measure time one after the other, each with its own restart check.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
 
 use quorlock_driver::RestartCheck;
 
@@ -25,6 +26,18 @@ pub fn take_with(restart_check: RestartCheck) -> MutexGuard<'static, ()> {
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     *RESTART_CHECK.lock().unwrap_or_else(PoisonError::into_inner) = restart_check;
     turn
+}
+
+/// Runs all cases of a test at the same time. Use it for cases that share no server, and spend their time waiting.
+///
+/// # Panics
+/// If a case panics, after all cases have ended.
+pub fn at_once<T: Send>(cases: impl IntoIterator<Item = T>, run: impl Fn(T) + Sync) {
+    thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| run(case));
+        }
+    });
 }
 
 /// The restart check of the test that has its turn.

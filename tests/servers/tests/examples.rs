@@ -23,6 +23,7 @@ use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::repository::{build_if_old, example, outside_of_cargo, profile};
 use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Arguments of a program that adds to the number in a file.
@@ -245,7 +246,7 @@ fn told(child: &mut Child, words: &str) -> Duration {
 /// The node is paused, so the lease runs out. The release can't show such a loss.
 #[test]
 fn the_examples_that_hold_a_lock_fail_if_its_lease_runs_out() {
-    for name in ["hold", "smol_hold"] {
+    turn::at_once(["hold", "smol_hold"], |name| {
         let servers = servers(1);
         let mut program = Command::new(example(name));
         program.args(["key", "30"]).args(addresses(&servers));
@@ -255,7 +256,7 @@ fn the_examples_that_hold_a_lock_fail_if_its_lease_runs_out() {
         servers[0].pause();
         assert!(lines.next().unwrap().unwrap().starts_with("stopped"));
         assert_eq!(holder.wait().unwrap().code(), Some(1), "{name}");
-    }
+    });
 }
 
 /// Two of three nodes are paused while the client holds the lock.

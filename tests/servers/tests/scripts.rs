@@ -15,6 +15,7 @@ use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
 use quorlock_tests::servers::{Options, Server, calls, statistics};
+use quorlock_tests::turn;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -256,7 +257,8 @@ fn a_user_without_scripts_is_told_what_to_allow(plain: &Options) {
 /// Each write goes to the replicas and to the append-only file, and a queue has up to 21 kB. A user without `SETRANGE` still
 /// keeps its place.
 fn a_waiter_renews_its_place_without_writing_the_whole_queue(plain: &Options) {
-    for (right, is_cheap) in [("+setrange", true), ("-setrange", false)] {
+    let cases = [("+setrange", true), ("-setrange", false)];
+    turn::at_once(cases, |(right, is_cheap)| {
         let server = Server::start(plain);
         let mut connection = Connection::to(&server);
         connection.order(&["ACL", "SETUSER", "default", right]);
@@ -278,5 +280,5 @@ fn a_waiter_renews_its_place_without_writing_the_whole_queue(plain: &Options) {
         assert!(has_queue);
         // one for the other owner, and one for the new place
         assert_eq!(calls(&server, "set") == 2, is_cheap);
-    }
+    });
 }

@@ -266,12 +266,13 @@ fn a_client_remembers_the_highest_epoch() {
 fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
     let _turn = turn::take();
     let (all, no_epoch) = ("", "-sentinel|master");
-    for permissions in [
+    let cases = [
         [all, all],
         [no_epoch, no_epoch],
         [no_epoch, all],
         [all, no_epoch],
-    ] {
+    ];
+    turn::at_once(cases, |permissions| {
         let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
         let [stale, fresh] =
             [(&old, permissions[0]), (&new, permissions[1])].map(|(primary, permissions)| {
@@ -302,7 +303,7 @@ fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
         fresh.pause();
         new.kill();
         assert!(locks_on(&client, &old), "{permissions:?}");
-    }
+    });
 }
 
 /// The sentinels name no epoch. One is frozen, and the other one names a new primary. Each attempt to connect ends before the client

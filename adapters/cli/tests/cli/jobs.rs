@@ -31,7 +31,7 @@ fn end_job_without(server: &Server, fleet: &Fleet, marks: &Marks, options: &[&st
 #[test]
 fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     let _turn = turn::take();
-    for interval in ["1h", "10s"] {
+    turn::at_once(["1h", "10s"], |interval| {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
         let outcome = end_job_without(&fleet[0], &fleet, &marks, &["--every", interval]).finish();
         assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
@@ -40,7 +40,7 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
             "{}",
             outcome.stderr
         );
-    }
+    });
 }
 
 /// The mark is written by `EVALSHA`, and read by `EVAL`.
@@ -158,7 +158,8 @@ fn a_job_waits_for_servers_that_have_just_started() {
 #[test]
 fn the_wait_for_the_lock_counts_for_the_interval_only() {
     let _turn = turn::take();
-    for (schedule, is_shorter) in [(["--every", "20s"], true), (["--at-least", "10s"], false)] {
+    let cases = [(["--every", "20s"], true), (["--at-least", "10s"], false)];
+    turn::at_once(cases, |(schedule, is_shorter)| {
         let fleet = Fleet::start(1);
         let mut server = Connection::to(&fleet[0]);
         server.call(&["SET", "key", "another owner", "PX", "4000"]);
@@ -169,7 +170,7 @@ fn the_wait_for_the_lock_counts_for_the_interval_only() {
         assert_eq!(ran.code(), 0, "{}", ran.stderr);
         let left = server.call(&["PTTL", "key"]).value().as_int().unwrap();
         assert_eq!(left < 8_000, is_shorter, "{left} ms");
-    }
+    });
 }
 
 /// "Exact schedules" in `core/docs/jobs.md`. `mkdir` fails if two runs overlap.
@@ -480,7 +481,8 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
 fn a_frozen_server_does_not_prolong_a_mark() {
     let _turn = turn::take();
     // the mark has 4 s left; it is over, but hosts that have waited for the server must see it
-    for (ttl, span, left) in [("10s", "7s", 1..=4_500), ("1s", "3s", 1..=2_000)] {
+    let cases = [("10s", "7s", 1..=4_500), ("1s", "3s", 1..=2_000)];
+    turn::at_once(cases, |(ttl, span, left)| {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
         let options = ["--ttl", ttl, "--at-least", span];
         let running = end_job_without(&fleet[0], &fleet, &marks, &options);
@@ -490,19 +492,20 @@ fn a_frozen_server_does_not_prolong_a_mark() {
         let reply = Connection::to(&fleet[0]).call(&["PTTL", "key"]);
         let found = reply.value().as_int().unwrap();
         assert!(left.contains(&found), "{options:?}: {found} ms");
-    }
+    });
 }
 
 /// The replica freezes while the job runs. In some cases it comes back after a second, or the primary is full.
 #[test]
 fn a_mark_counts_only_if_the_replica_has_it() {
     let _turn = turn::take();
-    for (comes_back, maxmemory, code) in [
+    let cases = [
         (false, "0", 74),
         (true, "0", 0),
         (false, "1", 74),
         (true, "1", 0),
-    ] {
+    ];
+    turn::at_once(cases, |(comes_back, maxmemory, code)| {
         let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
         replicas[0].follow(&fleet[0]);
         let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
@@ -514,7 +517,7 @@ fn a_mark_counts_only_if_the_replica_has_it() {
         }
         let outcome = running.finish();
         assert_eq!(outcome.code(), code, "{}", outcome.stderr);
-    }
+    });
 }
 
 quorlock_tests::on_each_make!(newer than Redis 7: a_replica_without_a_file_is_named_as_a_cause);
@@ -626,7 +629,7 @@ fn a_refused_repeat_does_not_replace_the_replica() {
         &["CONFIG", "SET", "min-replicas-to-write", "2"],
         &["ACL", "SETUSER", "default", "-pexpire"],
     ];
-    for refusal in refusals {
+    turn::at_once(refusals, |refusal| {
         let (fleet, replicas, marks) = (Fleet::start(1), Fleet::start(1), Marks::new());
         replicas[0].follow(&fleet[0]);
         let options = ["--every", "1h", "--replicas", "1", "--ttl", "4s"];
@@ -635,7 +638,7 @@ fn a_refused_repeat_does_not_replace_the_replica() {
         Connection::to(&fleet[0]).order(refusal);
         let outcome = running.finish();
         assert_eq!(outcome.code(), 74, "{refusal:?}: {}", outcome.stderr);
-    }
+    });
 }
 
 /// The mark replaces the key of the lock, so it needs no more memory.

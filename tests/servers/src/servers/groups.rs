@@ -116,6 +116,8 @@ impl Cluster {
                 let reply = connection.call(&["CLUSTER", "REPLICATE", &node_id(primary)]);
                 matches!(reply.value(), Value::Simple(_))
             });
+        }
+        for replica in replicas {
             await_that("a replica has caught up", || {
                 replica.info("replication", "master_link_status") == "up"
             });
