@@ -134,7 +134,8 @@ fn a_job_that_failed_or_lost_its_lock_is_not_done() {
         panic!("it ran twice")
     };
     assert!(again > Duration::from_secs(50) && again <= Duration::from_mins(1));
-    let forgotten = client.job("other").every(Duration::from_mins(2)).run(|_| {
+    let other = client.job("other").every(Duration::from_mins(2));
+    let forgotten = other.ttl(Duration::from_secs(3)).run(|_| {
         fleet.iter().for_each(Server::pause);
         Ok::<_, u8>(5)
     });

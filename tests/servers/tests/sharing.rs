@@ -404,6 +404,8 @@ fn unlock_deletes_a_key_that_the_holder_has_put_back() {
 fn a_host_learns_that_its_job_may_run_again() {
     let fleet = Fleet::start(3);
     let job = client(&fleet).job("job").every(Duration::from_hours(1));
+    // the host waits for the nodes until its lease ends
+    let job = job.ttl(Duration::from_secs(3));
     let work = async {
         fleet[0].pause();
         fleet[1].pause();

@@ -14,8 +14,8 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::{
-    Marks, Running, lives, pttl, run_on, run_script, through, wait_for_death, wait_for_key,
-    wait_until,
+    Marks, Outcome, Running, lives, pttl, run_on, run_script, through, wait_for_death,
+    wait_for_key, wait_until,
 };
 
 /// A command that ignores SIGTERM, but creates the file `told` when it gets it.
@@ -65,6 +65,12 @@ fn start(
     (running, marks.pid("pid"))
 }
 
+/// With paused servers, `quorlock` would wait 2 s for the answers to its release.
+fn finish_after_resume(running: Running, fleet: &Fleet) -> Outcome {
+    fleet.iter().for_each(Server::resume);
+    running.finish()
+}
+
 #[test]
 fn dead_before_the_end_of_validity_when_all_nodes_are_stopped() {
     let _turn = turn::take();
@@ -95,7 +101,7 @@ fn dead_before_the_end_of_validity_when_all_nodes_are_stopped() {
             kill_after != "0s",
             "SIGTERM first, if there is time"
         );
-        let outcome = running.finish();
+        let outcome = finish_after_resume(running, &fleet);
         assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
         let own = outcome.event("lost")["ended_before_ms"].as_f64().unwrap();
         assert!(own > 0.0, "{own} ms by its own account");
@@ -136,7 +142,7 @@ fn dead_before_the_end_of_validity_while_a_debugger_holds_the_keeper() {
     let has_outlived = lives(pid);
     ptrace::detach(keeper, None).unwrap();
     assert!(!has_outlived);
-    assert_eq!(running.finish().code(), 74);
+    assert_eq!(finish_after_resume(running, &fleet).code(), 74);
     let orphan = marks.pid("orphan");
     assert!(lives(orphan));
     kill_process(orphan, Signal::KILL).unwrap();
@@ -168,7 +174,7 @@ fn a_chain_of_short_steps_is_dead_in_time_while_a_debugger_holds_the_keeper() {
     let has_outlived = marks.path("alive").exists();
     ptrace::detach(keeper, None).unwrap();
     assert!(!has_outlived);
-    assert_eq!(running.finish().code(), 74);
+    assert_eq!(finish_after_resume(running, &fleet).code(), 74);
 }
 
 /// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
@@ -183,7 +189,7 @@ fn a_command_with_many_processes_is_killed_earlier() {
     let dead = wait_for_death(pid);
     let left = lease.valid_until.saturating_duration_since(dead);
     assert!(left > Duration::from_millis(200), "{left:?}");
-    assert_eq!(running.finish().code(), 74);
+    assert_eq!(finish_after_resume(running, &fleet).code(), 74);
 }
 
 #[test]
