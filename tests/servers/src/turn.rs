@@ -28,7 +28,7 @@ pub fn take_with(restart_check: RestartCheck) -> MutexGuard<'static, ()> {
     turn
 }
 
-/// Runs all cases of a test at the same time. Use it for cases that share no server, and spend their time waiting.
+/// Runs all cases of a test at the same time. Use it for cases that mostly wait, each on its own servers.
 ///
 /// # Panics
 /// If a case panics, after all cases have ended.

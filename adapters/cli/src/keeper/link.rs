@@ -23,7 +23,7 @@ use crate::report::LeftRunning;
 /// A message from `quorlock` to the keeper.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum ToKeeper {
-    /// Kill the starter, because `quorlock` has received a signal before it has sent [`Go`](Self::Go).
+    /// Kill the starter, because `quorlock` has received a signal. This comes instead of [`Go`](Self::Go).
     Cancel,
     /// The new deadline, after the lease was renewed or lost.
     Deadline(Deadline),

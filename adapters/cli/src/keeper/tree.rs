@@ -232,7 +232,7 @@ fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
     #[cfg(target_os = "linux")]
     {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        // That signal does not come if the keeper has died already. So check that it is alive: otherwise this empty message fails.
+        // That signal does not come if the keeper has died already. In that case, sending this empty message fails.
         rustix::net::send(keeper, &[], rustix::net::SendFlags::NOSIGNAL)?;
     }
     rustix::stdio::dup2_stdin(receive_stdin(keeper)?)?;
