@@ -205,10 +205,9 @@ fn a_signal_just_before_the_grant_keeps_the_command_from_starting() {
     }
 }
 
-/// A library that sends `SIGTERM` to `quorlock` just before `quorlock` or its keeper writes the text `SIGNAL_AT`.
+/// A library that sends `SIGTERM` to `quorlock` just before a message with the text `SIGNAL_AT` goes to or from the keeper.
 const SIGNAL_AT_TEXT: &str = r#"
     #define _GNU_SOURCE
-    #include <dlfcn.h>
     #include <signal.h>
     #include <stdio.h>
     #include <stdlib.h>
@@ -222,19 +221,10 @@ const SIGNAL_AT_TEXT: &str = r#"
         setenv("FIRST_PROCESS", pid, 0);
     }
 
-    static void look_at(const void *bytes, size_t length) {
+    ssize_t send(int to, const void *bytes, size_t length, int flags) {
         const char *text = getenv("SIGNAL_AT");
         if (memmem(bytes, length, text, strlen(text))) kill(atoi(getenv("FIRST_PROCESS")), SIGTERM);
-    }
-
-    ssize_t write(int to, const void *bytes, size_t length) {
-        look_at(bytes, length);
-        return ((__typeof__(write) *)dlsym(RTLD_NEXT, "write"))(to, bytes, length);
-    }
-
-    ssize_t send(int to, const void *bytes, size_t length, int flags) {
-        look_at(bytes, length);
-        return ((__typeof__(send) *)dlsym(RTLD_NEXT, "send"))(to, bytes, length, flags);
+        return sendto(to, bytes, length, flags, 0, 0);
     }
 "#;
 
