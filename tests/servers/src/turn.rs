@@ -28,7 +28,7 @@ pub fn take_with(restart_check: RestartCheck) -> MutexGuard<'static, ()> {
     turn
 }
 
-/// Runs all cases of a test at the same time. Use it for cases that mostly wait, each on its own servers.
+/// Runs each case in a thread of its own, and waits for all of them.
 ///
 /// # Panics
 /// If a case panics, after all cases have ended.

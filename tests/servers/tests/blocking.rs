@@ -22,6 +22,7 @@ use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
+use quorlock_tests::turn;
 use tokio::task::coop;
 
 fn client(fleet: &Fleet) -> BlockingClient {
@@ -187,17 +188,13 @@ fn two_of_four_threads_have_a_permit() {
     let fleet = Fleet::start(3);
     let permits = client(&fleet).semaphore("gpu", 2);
     let (inside, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    thread::scope(|scope| {
-        for _ in 0..4 {
-            scope.spawn(|| {
-                for _ in 0..5 {
-                    let permit = permits.acquire().unwrap();
-                    most.fetch_max(inside.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                    thread::sleep(Duration::from_millis(20));
-                    inside.fetch_sub(1, Ordering::SeqCst);
-                    permit.release();
-                }
-            });
+    turn::at_once(0..4, |_| {
+        for _ in 0..5 {
+            let permit = permits.acquire().unwrap();
+            most.fetch_max(inside.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            thread::sleep(Duration::from_millis(20));
+            inside.fetch_sub(1, Ordering::SeqCst);
+            permit.release();
         }
     });
     assert_eq!(most.into_inner(), 2);

@@ -502,15 +502,11 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
     }
     // another name for the file of an account would have another lock
     let alias = ask(ports[0], "POST", "/accounts/.%2Falias");
-    thread::scope(|scope| {
-        for caller in 0..20 {
-            scope.spawn(move || {
-                for request in 0..50 {
-                    let path = format!("/accounts/{}", (caller + request) % 10);
-                    let answer = ask(ports[request % 2], "POST", &path);
-                    assert!(matches!(answer, Some((200, _))), "{answer:?}");
-                }
-            });
+    turn::at_once(0..20, |caller| {
+        for request in 0..50 {
+            let path = format!("/accounts/{}", (caller + request) % 10);
+            let answer = ask(ports[request % 2], "POST", &path);
+            assert!(matches!(answer, Some((200, _))), "{answer:?}");
         }
     });
     for account in 0..10 {

@@ -451,18 +451,14 @@ fn a_host_waits_for_its_turn_no_longer_than_it_wants() {
 fn one_host_leads_at_a_time_and_its_token_is_the_highest() {
     let fleet = Fleet::start(3);
     let (room, tokens) = (Room::default(), std::sync::Mutex::new(Vec::new()));
-    thread::scope(|scope| {
+    turn::at_once(0..5, |_| {
+        let client = client(&fleet);
         for _ in 0..5 {
-            scope.spawn(|| {
-                let client = client(&fleet);
-                for _ in 0..5 {
-                    let led = client.lead("scheduler", |term| {
-                        tokens.lock().unwrap().push(term.token.unwrap());
-                        async { room.visit(|| thread::sleep(Duration::from_millis(5))) }
-                    });
-                    block_on(led).unwrap();
-                }
+            let led = client.lead("scheduler", |term| {
+                tokens.lock().unwrap().push(term.token.unwrap());
+                async { room.visit(|| thread::sleep(Duration::from_millis(5))) }
             });
+            block_on(led).unwrap();
         }
     });
     assert_eq!(room.most.into_inner(), 1);
@@ -526,11 +522,7 @@ fn never_more_than_four_of_fifty_hold_a_permit() {
             });
         }
     };
-    thread::scope(|scope| {
-        for client in &clients {
-            scope.spawn(|| work(client));
-        }
-    });
+    turn::at_once(&clients, work);
     assert_eq!(room.most.into_inner(), 4);
     // The permits take turns. So even the last of all callers in one queue gets its permit after four grants for each caller.
     let longest = longest.into_inner();

@@ -128,24 +128,20 @@ fn nobody_works_when_the_next_holder_has_begun() {
     let cases = Mutex::new(cases);
     let late = Mutex::new(Vec::new());
     let total = Mutex::new((0, 0));
-    thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                loop {
-                    let case = cases.lock().unwrap().next();
-                    let Some((event, (name, command))) = case else {
-                        return;
-                    };
-                    let (before, after) = writes(*event, command);
-                    let mut total = total.lock().unwrap();
-                    *total = (total.0 + 1, total.1 + before);
-                    if after > 0 {
-                        late.lock()
-                            .unwrap()
-                            .push(format!("{name}, {event:?}: {after} writes"));
-                    }
-                }
-            });
+    turn::at_once(0..AT_ONCE, |_| {
+        loop {
+            let case = cases.lock().unwrap().next();
+            let Some((event, (name, command))) = case else {
+                return;
+            };
+            let (before, after) = writes(*event, command);
+            let mut total = total.lock().unwrap();
+            *total = (total.0 + 1, total.1 + before);
+            if after > 0 {
+                late.lock()
+                    .unwrap()
+                    .push(format!("{name}, {event:?}: {after} writes"));
+            }
         }
     });
     let (cases, before) = total.into_inner().unwrap();
