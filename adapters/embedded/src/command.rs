@@ -13,7 +13,7 @@ use quorlock_core::Endpoint;
 use quorlock_resp::Protocol;
 
 use crate::node::{ConnectionId, Node, Scope, ServerSession};
-use crate::store::{Data, Expiry, Key, ListEnd};
+use crate::store::{Data, Expiry, Key};
 use crate::time::ServerTime;
 use crate::topology::PendingWait;
 use crate::wire::{CommandResult, Failure, Response, integer, quote};
@@ -463,7 +463,7 @@ fn deliver(call: &mut Call<'_>, scope: Scope, channel: &Bytes, message: &Bytes) 
     listeners.len().into()
 }
 
-// Keys. Sorted sets hold fencing tokens, and tests use lists as keys of a wrong type.
+// Keys. Strings are locks, and sorted sets hold fencing tokens.
 
 /// `DEL key [key ..]`.
 pub(crate) fn del(call: &mut Call<'_>, names: &[Bytes]) -> CommandResult {
@@ -535,7 +535,7 @@ pub(crate) fn is_flush_mode(arguments: &[Bytes]) -> bool {
 pub(crate) fn get(call: &mut Call<'_>, name: &Bytes) -> CommandResult {
     match call.value(name) {
         None => Ok(Response::Null),
-        Some(Data::List(_) | Data::Scores(_)) => Err(Failure::WRONG_TYPE),
+        Some(Data::Scores(_)) => Err(Failure::WRONG_TYPE),
         Some(Data::String(value)) => Ok(Response::Bulk(value.clone())),
     }
 }
@@ -698,51 +698,6 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
     })
 }
 
-/// `LPUSH key element [element ..]`.
-pub(crate) fn lpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> CommandResult {
-    push(call, name, elements, ListEnd::Left)
-}
-
-/// `RPUSH key element [element ..]`.
-pub(crate) fn rpush(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes]) -> CommandResult {
-    push(call, name, elements, ListEnd::Right)
-}
-
-fn push(call: &mut Call<'_>, name: &Bytes, elements: &[Bytes], end: ListEnd) -> CommandResult {
-    let key = call.key(name);
-    Ok(call.node.store.push(&key, elements, end, call.now)?.into())
-}
-
-/// `LRANGE key start stop`. Both ends are included. Negative numbers count from the end of the list.
-pub(crate) fn lrange(
-    call: &mut Call<'_>,
-    name: &Bytes,
-    start: &Bytes,
-    stop: &Bytes,
-) -> CommandResult {
-    let start = integer(start).ok_or(Failure::NOT_AN_INTEGER)?;
-    let stop = integer(stop).ok_or(Failure::NOT_AN_INTEGER)?;
-    let list = match call.value(name) {
-        None => return Ok(Response::Array(Vec::new())),
-        Some(Data::Scores(_) | Data::String(_)) => return Err(Failure::WRONG_TYPE),
-        Some(Data::List(list)) => list,
-    };
-    let skipped = index(start, list.len()).unwrap_or(0);
-    let end = index(stop, list.len()).map_or(0, |stop| stop.saturating_add(1));
-    let elements = list.iter().skip(skipped).take(end.saturating_sub(skipped));
-    Ok(Response::array(elements.cloned().map(Response::Bulk)))
-}
-
-/// The place of an index, which may be after the end of the list. `None` if it is before the first element.
-fn index(index: i64, length: usize) -> Option<usize> {
-    if index < 0 {
-        let back = usize::try_from(index.unsigned_abs()).ok()?;
-        length.checked_sub(back)
-    } else {
-        Some(usize::try_from(index).unwrap_or(usize::MAX))
-    }
-}
-
 /// `ZADD key [XX] [GT] [CH] score member [score member ...]`, only with whole numbers. `XX` adds no new member, and `GT` never
 /// lowers a score. The reply counts new members, and with `CH` also those with a new score.
 pub(crate) fn zadd(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> CommandResult {
@@ -790,7 +745,7 @@ fn score_of(call: &mut Call<'_>, name: &Bytes, member: &Bytes) -> Result<Option<
     match call.value(name) {
         None => Ok(None),
         Some(Data::Scores(scores)) => Ok(scores.get(member).copied()),
-        Some(Data::List(_) | Data::String(_)) => Err(Failure::WRONG_TYPE),
+        Some(Data::String(_)) => Err(Failure::WRONG_TYPE),
     }
 }
 

@@ -122,7 +122,6 @@ enum Handler {
     None(fn(&mut Call<'_>) -> CommandResult),
     One(fn(&mut Call<'_>, &Bytes) -> CommandResult),
     OneOrMore(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
-    Three(fn(&mut Call<'_>, &Bytes, &Bytes, &Bytes) -> CommandResult),
     Two(fn(&mut Call<'_>, &Bytes, &Bytes) -> CommandResult),
     TwoOrMore(fn(&mut Call<'_>, &Bytes, &Bytes, &[Bytes]) -> CommandResult),
 }
@@ -145,15 +144,12 @@ const COMMANDS: &[CommandSpec] = &[
     ("hello", Handler::Any(command::hello)),
     ("info", Handler::Any(command::info)),
     ("keys", Handler::One(command::keys)),
-    ("lpush", Handler::KeyAndMore(command::lpush)),
-    ("lrange", Handler::Three(command::lrange)),
     ("persist", Handler::One(command::persist)),
     ("pexpire", Handler::TwoOrMore(command::pexpire)),
     ("ping", Handler::Any(command::ping)),
     ("pttl", Handler::One(command::pttl)),
     ("publish", Handler::Two(command::publish)),
     ("quit", Handler::Any(command::quit)),
-    ("rpush", Handler::KeyAndMore(command::rpush)),
     ("script", Handler::Group(SCRIPT)),
     ("select", Handler::One(command::select)),
     ("set", Handler::TwoOrMore(command::set)),
@@ -218,7 +214,6 @@ fn run(call: &mut Call<'_>, name: &str, handler: &Handler, arguments: &[Bytes]) 
         }
         (Handler::None(run), []) => admitted.and_then(|()| run(call)),
         (Handler::One(run), [a]) => admitted.and_then(|()| run(call, a)),
-        (Handler::Three(run), [a, b, c]) => admitted.and_then(|()| run(call, a, b, c)),
         (Handler::Two(run), [a, b]) => admitted.and_then(|()| run(call, a, b)),
         (Handler::TwoOrMore(run), [a, b, rest @ ..]) => {
             admitted.and_then(|()| run(call, a, b, rest))
@@ -261,8 +256,9 @@ fn subject<'a>(name: &str, arguments: &'a [Bytes]) -> Subject<'a> {
     match name {
         "del" | "exists" => Subject::Keys(arguments),
         "eval" | "evalsha" => Subject::Keys(script::keys(arguments)),
-        "get" | "lpush" | "lrange" | "persist" | "pexpire" | "pttl" | "rpush" | "set" | "ttl"
-        | "type" | "zadd" | "zscore" => Subject::Keys(first),
+        "get" | "persist" | "pexpire" | "pttl" | "set" | "ttl" | "type" | "zadd" | "zscore" => {
+            Subject::Keys(first)
+        }
         "spublish" => Subject::Channels(first),
         "ssubscribe" | "sunsubscribe" => Subject::Channels(arguments),
         _ => Subject::Keys(&[]),

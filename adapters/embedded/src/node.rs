@@ -213,7 +213,7 @@ impl Node {
         let (value, expiry) = self.store.peek(&Key::new(0, name), now)?;
         Some(KeyValue {
             value: match value {
-                Data::List(_) | Data::Scores(_) => None,
+                Data::Scores(_) => None,
                 Data::String(text) => Some(text.clone()),
             },
             expires: match expiry {

@@ -1,6 +1,6 @@
 //! The keys of all databases, with their values and expiry times.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -24,11 +24,9 @@ impl Expiry {
     }
 }
 
-/// The value of a key. Locks are strings, and fencing tokens are scores of a sorted set. Lists are for tests that need a key
-/// of a wrong type.
+/// The value of a key. Locks are strings, and fencing tokens are scores of a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Data {
-    List(VecDeque<Bytes>),
     /// A sorted set, in which all scores are whole numbers.
     Scores(BTreeMap<Bytes, i64>),
     String(Bytes),
@@ -41,7 +39,6 @@ impl Data {
     /// The name of the type, as in `TYPE`.
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
-            Self::List(_) => "list",
             Self::Scores(_) => "zset",
             Self::String(_) => "string",
         }
@@ -50,7 +47,6 @@ impl Data {
     /// The memory that the value counts for in [`ServerLimits::memory`](crate::ServerLimits::memory).
     fn size(&self) -> usize {
         match self {
-            Self::List(elements) => elements.iter().map(cost).sum(),
             Self::Scores(scores) => scores.keys().map(cost).sum(),
             Self::String(bytes) => bytes.len(),
         }
@@ -72,12 +68,6 @@ impl Key {
             name: name.clone(),
         }
     }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ListEnd {
-    Left,
-    Right,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -140,31 +130,6 @@ impl Store {
         Ok(())
     }
 
-    /// Adds elements to a list, and creates it if necessary. Returns its length.
-    ///
-    /// # Errors
-    /// The key has another type, or there is no memory. Then nothing changes.
-    pub(crate) fn push(
-        &mut self,
-        key: &Key,
-        elements: &[Bytes],
-        end: ListEnd,
-        now: ServerTime,
-    ) -> Result<usize, Failure> {
-        let bytes = elements.iter().map(cost).sum();
-        let Data::List(list) = self.grow(key, Data::List([].into()), bytes, now)? else {
-            return Err(Failure::WRONG_TYPE);
-        };
-        for element in elements {
-            let element = Bytes::copy_from_slice(element);
-            match end {
-                ListEnd::Left => list.push_front(element),
-                ListEnd::Right => list.push_back(element),
-            }
-        }
-        Ok(list.len())
-    }
-
     /// Sets a score in a sorted set, and creates the set if necessary.
     ///
     /// # Errors
@@ -176,39 +141,25 @@ impl Store {
         score: i64,
         now: ServerTime,
     ) -> Result<(), Failure> {
-        let bytes = match self.value(key, now) {
-            Some(Data::Scores(scores)) if scores.contains_key(member) => 0,
-            _ => cost(member),
+        let (is_new, bytes) = match self.value(key, now) {
+            None => (true, cost(&key.name) + cost(member)),
+            Some(Data::Scores(scores)) if scores.contains_key(member) => (false, 0),
+            Some(Data::Scores(_)) => (false, cost(member)),
+            Some(Data::String(_)) => return Err(Failure::WRONG_TYPE),
         };
-        let Data::Scores(scores) = self.grow(key, Data::Scores([].into()), bytes, now)? else {
-            return Err(Failure::WRONG_TYPE);
-        };
-        scores.insert(Bytes::copy_from_slice(member), score);
-        Ok(())
-    }
-
-    /// Reserves `bytes` more for a value. Stores `empty` if the key is missing. Fails if the types differ.
-    fn grow(
-        &mut self,
-        key: &Key,
-        empty: Data,
-        bytes: usize,
-        now: ServerTime,
-    ) -> Result<&mut Data, Failure> {
-        let known = self.value(key, now);
-        if known.is_some_and(|value| value.type_name() != empty.type_name()) {
-            return Err(Failure::WRONG_TYPE);
-        }
-        let is_new = known.is_none();
-        let keys = usize::from(is_new);
-        self.make_room(keys, bytes + keys * cost(&key.name), now)?;
+        self.make_room(usize::from(is_new), bytes, now)?;
         if is_new {
-            self.put(key, empty, Expiry::Never);
+            self.put(key, Data::Scores(BTreeMap::new()), Expiry::Never);
         }
-        self.used += bytes;
+        if let Some(Data::Scores(scores)) = self.entries.get_mut(key).map(|it| &mut it.value)
+            && scores
+                .insert(Bytes::copy_from_slice(member), score)
+                .is_none()
+        {
+            self.used += cost(member);
+        }
         self.changed = true;
-        let entry = self.entries.get_mut(key);
-        entry.map(|it| &mut it.value).ok_or(Failure::WRONG_TYPE)
+        Ok(())
     }
 
     /// The value of a key that has not expired.
@@ -302,7 +253,7 @@ impl Store {
         let key = Key::new(key.database, &Bytes::copy_from_slice(&key.name));
         let value = match value {
             Data::String(bytes) => Data::String(Bytes::copy_from_slice(&bytes)),
-            Data::List(_) | Data::Scores(_) => value,
+            Data::Scores(_) => value,
         };
         self.used += cost(&key.name) + value.size();
         if let Expiry::At(deadline) = expiry {
@@ -442,36 +393,25 @@ mod tests {
     }
 
     #[test]
-    fn lists_grow_at_both_ends_up_to_the_limit() {
+    fn a_sorted_set_grows_up_to_the_limit() {
         let mut store = Store::new(SMALL);
-        let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-        assert_eq!(
-            store.push(&key("l"), core::slice::from_ref(&a), ListEnd::Right, at(0)),
-            Ok(1)
-        );
-        assert_eq!(
-            store.push(&key("l"), core::slice::from_ref(&b), ListEnd::Left, at(0)),
-            Ok(2)
-        );
-        assert_eq!(
-            store.value(&key("l"), at(0)),
-            Some(&Data::List([b, a.clone()].into()))
-        );
+        let [a, b, large] = [vec![b'a'], vec![b'b'], vec![0; 900]].map(Bytes::from);
+        for (member, score) in [(&a, 1), (&b, 2), (&a, 3)] {
+            assert_eq!(store.set_score(&key("z"), member, score, at(0)), Ok(()));
+        }
+        for name in ["z", "new"] {
+            let added = store.set_score(&key(name), &large, 1, at(0));
+            assert_eq!(added, Err(Failure::OUT_OF_MEMORY));
+        }
+        let expected = Data::Scores([(a.clone(), 3), (b, 2)].into());
+        assert_eq!(store.value(&key("z"), at(0)), Some(&expected));
+        assert!(store.value(&key("new"), at(0)).is_none());
         assert_eq!(store.used(), 1 + OVERHEAD + 2 * (1 + OVERHEAD));
-
-        let many = vec![a.clone(); 20];
-        assert_eq!(
-            store.push(&key("m"), &many, ListEnd::Right, at(0)),
-            Err(Failure::OUT_OF_MEMORY)
-        );
-        assert!(store.value(&key("m"), at(0)).is_none());
         store
             .insert(&key("s"), text("v"), Expiry::Never, at(0))
             .unwrap();
-        assert_eq!(
-            store.push(&key("s"), core::slice::from_ref(&a), ListEnd::Right, at(0)),
-            Err(Failure::WRONG_TYPE)
-        );
+        let added = store.set_score(&key("s"), &a, 1, at(0));
+        assert_eq!(added, Err(Failure::WRONG_TYPE));
     }
 
     #[test]

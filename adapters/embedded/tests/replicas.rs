@@ -190,8 +190,8 @@ fn only_changes_move_the_offset() {
         &[b"PEXPIRE", b"k", b"5000"],
         &[b"PERSIST", b"k"],
         &[b"DEL", b"k"],
-        &[b"RPUSH", b"l", b"e"],
-        &[b"RPUSH", b"l", b"e"],
+        &[b"ZADD", b"z", b"1", b"e"],
+        &[b"ZADD", b"z", b"2", b"e"],
         &[b"FLUSHALL"],
     ] {
         assert!(moves(words, NOW), "{words:?}");

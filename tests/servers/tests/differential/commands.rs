@@ -39,9 +39,9 @@ pub(crate) fn random(rng: &mut Rng, scene: &Scene) -> Vec<Command> {
         45..58 => vec![string_command(rng, scene)],
         58..68 => vec![expiry_command(rng)],
         68..78 => vec![key_command(rng)],
-        78..82 => vec![list_command(rng)],
-        82..86 => vec![script_command(rng)],
-        86..88 => vec![score_command(rng, scene)],
+        78..80 => vec![wrong_type_command(rng)],
+        80..84 => vec![script_command(rng)],
+        84..88 => vec![score_command(rng, scene)],
         88..94 => vec![connection_command(rng)],
         94..97 => scripts::tenures(rng, scene),
         97 if rng.bool() => scripts::two_counters(rng, scene),
@@ -108,12 +108,10 @@ fn key_command(rng: &mut Rng) -> Command {
     }
 }
 
-fn list_command(rng: &mut Rng) -> Command {
-    match rng.u8(..4) {
-        0 => command("RPUSH", [key(rng), owner(rng)]),
-        1 => command("LPUSH", [key(rng), owner(rng), owner(rng)]),
-        _ => command("LRANGE", [key(rng), index(rng), index(rng)]),
-    }
+/// Makes a sorted set of any key. That is a wrong type for most of them.
+fn wrong_type_command(rng: &mut Rng) -> Command {
+    let member = choose(rng, &scripts::COUNTERS).into();
+    command("ZADD", [key(rng), b"1".into(), member])
 }
 
 fn score_command(rng: &mut Rng, scene: &Scene) -> Command {
@@ -278,14 +276,6 @@ fn instant(rng: &mut Rng) -> Vec<u8> {
 fn ahead(rng: &mut Rng, scene: &Scene, unit: u64) -> Vec<u8> {
     let second = scene.now.as_micros() / 1_000_000 + rng.u64(1..600);
     (second * unit + rng.u64(..unit)).to_string().into()
-}
-
-fn index(rng: &mut Rng) -> Vec<u8> {
-    if rng.u8(..10) == 0 {
-        odd_number(rng)
-    } else {
-        rng.i32(-4..5).to_string().into()
-    }
 }
 
 pub(crate) fn choose<T: Copy>(rng: &mut Rng, from: &[T]) -> T {

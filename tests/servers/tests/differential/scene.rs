@@ -107,8 +107,6 @@ fn questions() -> Vec<Command> {
             for question in ["TYPE", "PTTL", "GET"] {
                 commands.push(vec![question.into(), key.into()]);
             }
-            let list = ["0", "-1"].map(Into::into);
-            commands.push([vec![b"LRANGE".into(), key.into()], list.into()].concat());
             for counter in COUNTERS {
                 commands.push(vec![b"ZSCORE".into(), key.into(), counter.into()]);
             }
