@@ -159,10 +159,10 @@ fn plain_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
     };
-    // redis-rs accepts a user without a password
-    let user = rest
-        .split_once('@')
-        .filter(|(it, _)| !it.contains([':', '?', '&']));
+    // redis-rs accepts a user without a password, or with an empty one
+    let user = rest.split_once(":@").filter(|it| !it.1.contains('@'));
+    let user = user.or_else(|| rest.split_once('@'));
+    let user = user.filter(|(it, _)| !it.contains([':', '?', '&']));
     let rest = user.map_or(rest, |it| it.1);
     // an `@` may be the end of a password, which may contain `?` and `#`
     let options = rest.find(['?', '#']).map(|at| rest.split_at(at));

@@ -227,6 +227,8 @@ fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
         ("redis+unix:///run/a.sock?db=1&pass=secret", "/run/a.sock"),
         ("unix:///run/a.sock?protocol=resp3", "/run/a.sock"),
         ("redis://user@host", "host:6379"),
+        ("redis://user:@host", "host:6379"),
+        ("redis://user:@secret@host", "host:6379"),
         ("unix://localhost/run/a.sock", "/run/a.sock"),
         ("unix:/run/a.sock?pass=se@cret", "/run/a.sock"),
         ("valkey+unix:///run/a.sock", "/run/a.sock"),
