@@ -914,9 +914,7 @@ impl Acquisition {
     /// Starts a new round. A handover keeps the nodes that have granted this one. The token is new, because the counters of the
     /// other nodes may have passed the old one.
     fn start_next_round(&mut self, cx: &mut Context, mut round: Round) -> Next {
-        let Some(release) = self.release_of(cx, &round) else {
-            return Next::Stay;
-        };
+        let release = self.release_of(cx, &round);
         let (ends, split) = if round.decision() == Decision::Won {
             // The round has won, but a holder must first notice that its key was deleted by hand. The new round gets a new
             // deadline, so the lock starts with a whole lease.
@@ -933,7 +931,7 @@ impl Acquisition {
         let history = self.history_mut();
         history.counters.raise(token);
         history.note_round(cx, round);
-        self.enter_round(cx, ends, split, Some(release))
+        self.enter_round(cx, ends, split, release)
     }
 
     /// Releases what a round may have taken. If another client has adopted the lock (`is_adopted_by_other`), deletes our keys
