@@ -29,10 +29,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 
+use bytes::Buf;
 use link::{helper, line, send_stdin};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::timeout;
 
 use crate::exit::{Exit, Failed};
 use crate::report::{self, Report};
@@ -46,6 +48,9 @@ const KEEPER: &str = "__keeper";
 
 /// How long the keeper may take to cancel the start of the command, on a busy machine.
 const TIME_TO_CANCEL: Duration = Duration::from_millis(200);
+
+/// How long the keeper may take to read an order before `quorlock` checks whether it is stopped.
+const TIME_TO_READ: Duration = Duration::from_millis(20);
 
 /// Runs the keeper, the starter or the witness, if this process is one of them.
 pub(crate) fn run_helper() -> Option<Result<Exit, Failed>> {
@@ -120,8 +125,15 @@ impl Keeper {
 
     /// Sends an order. If the keeper has died, [`news`](Self::news) returns `None`.
     pub(crate) async fn tell(&mut self, order: &ToKeeper) {
-        if let Ok(line) = line(order) {
-            let _ = self.orders.write_all(&line).await;
+        let line = line(order).unwrap_or_default();
+        let mut unsent = line.as_slice();
+        while !unsent.is_empty() {
+            match timeout(TIME_TO_READ, self.orders.write(unsent)).await {
+                Ok(Ok(length)) => unsent.advance(length),
+                Ok(Err(_)) => return,
+                // the socket is full, so the keeper may be stopped
+                Err(_) => _ = self.tend_children(),
+            }
         }
     }
 
@@ -140,7 +152,7 @@ impl Keeper {
             self.tell(&ToKeeper::Cancel).await;
             while self.news().await.is_some() {}
         };
-        let _ = tokio::time::timeout(TIME_TO_CANCEL, ended).await;
+        let _ = timeout(TIME_TO_CANCEL, ended).await;
     }
 
     /// Handles `SIGCHLD`: continues a keeper that was stopped. The first process of a container also gets the orphans of

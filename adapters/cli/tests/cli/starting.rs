@@ -132,6 +132,32 @@ fn a_signal_ends_quorlock_while_the_keeper_hangs_before_the_start() {
     assert_empty(&fleet);
 }
 
+/// The first order has the arguments. These do not fit into the socket, so `quorlock` must wait until the keeper reads.
+#[test]
+fn a_keeper_that_is_stopped_while_it_reads_a_long_command_is_continued() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <errno.h>
+        #include <signal.h>
+        #include <string.h>
+        #include <sys/socket.h>
+
+        ssize_t recv(int file, void *bytes, size_t length, int flags) {
+            static int calls;
+            ssize_t result = recvfrom(file, bytes, length, flags, 0, 0);
+            if (!strcmp(program_invocation_short_name, "lock-keeper") && !calls++) raise(SIGSTOP);
+            return result;
+        }"#;
+    let long = "x".repeat(100_000);
+    let words = ["key", "sh", "-c", "exit 7", &long, &long];
+    let mut command = run_on(&fleet.urls(), &words);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
+}
+
 /// Ctrl-Z stops `quorlock` and the new child before its `exec`, and the keeper waits for that child. After `fg`, the child
 /// runs before the keeper does.
 #[test]
