@@ -58,17 +58,16 @@ pub(crate) fn run_helper() -> Option<Result<Exit, Failed>> {
     let helper = arguments.next()?;
     let ended = if helper == KEEPER {
         let job = arguments.next().and_then(|job| job.to_str()?.parse().ok());
-        process::run(job.and_then(Pid::from_raw))
+        process::run(job.and_then(Pid::from_raw)).map(|()| Exit::SUCCESS)
     } else if helper == tree::STARTER {
         tree::run_starter(&arguments.collect::<Vec<_>>())
     } else if helper == witness::ARGUMENT {
-        witness::run()
+        witness::run().map(|()| Exit::SUCCESS)
     } else {
         return None;
     };
     let what = "the process that watches the command has failed";
-    let ended = ended.map_err(|error| Failed::system(what, error));
-    Some(ended.map(|()| Exit::SUCCESS))
+    Some(ended.map_err(|error| Failed::system(what, error)))
 }
 
 /// The connection of `quorlock` to its keeper.

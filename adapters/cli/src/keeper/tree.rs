@@ -19,6 +19,7 @@ use rustix::process::{
 };
 
 use super::link::{Assignment, helper, receive_stdin, send_stdin};
+use crate::exit::Exit;
 
 /// The first argument of a starter. The others are the command.
 pub(super) const STARTER: &str = "__starter";
@@ -214,12 +215,12 @@ impl ProcessTree {
 /// The keeper can't start a process and look at the clock or at its signals in one step. So it first starts this process, which
 /// has the place of the command and catches no signal. From then on, a signal to the whole job can't miss the command, and the
 /// keeper can end it. The keeper then checks the deadline, and sends the standard input as the order to go on.
-pub(super) fn run_starter(words: &[OsString]) -> io::Result<()> {
+pub(super) fn run_starter(words: &[OsString]) -> io::Result<Exit> {
     let mut keeper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let Err(error) = exec(&keeper, words);
-    // this fails only if the keeper has died
+    // if this fails, the keeper takes our status for that of the command
     let _ = keeper.write_all(&error_number(&error).to_ne_bytes());
-    Ok(())
+    Ok(Exit::of_exec_error(&error))
 }
 
 /// The number of a system error.

@@ -158,6 +158,33 @@ fn a_keeper_that_is_stopped_while_it_reads_a_long_command_is_continued() {
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
 }
 
+/// Otherwise the job would count as done, although it has not run.
+#[test]
+fn a_missing_program_is_a_failure_even_if_the_starter_cannot_report_it() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <errno.h>
+        #include <string.h>
+        #include <sys/socket.h>
+
+        ssize_t send(int file, const void *bytes, size_t length, int flags) {
+            if (strcmp(program_invocation_short_name, "lock-starter") || !length) return sendto(file, bytes, length, flags, 0, 0);
+            errno = ENOBUFS;
+            return -1;
+        }"#;
+    let mut command = run_on(&fleet.urls(), &["--at-least", "1m", "key", "/missing"]);
+    command.env("LD_PRELOAD", preload(&marks, source));
+    let outcome = outcome(command);
+    assert_eq!(outcome.code(), 127, "{}", outcome.stderr);
+    assert!(
+        !outcome.stderr.contains("/missing"),
+        "the report has arrived"
+    );
+    assert_empty(&fleet);
+}
+
 /// Ctrl-Z stops `quorlock` and the new child before its `exec`, and the keeper waits for that child. After `fg`, the child
 /// runs before the keeper does.
 #[test]
