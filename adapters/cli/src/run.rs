@@ -140,8 +140,11 @@ fn start(
 /// Fails if the program is missing or not executable. Without this check, the adoption would use up the ticket. Only tickets get
 /// the check: with other locks, the holder may install the program while we wait.
 fn check_program(program: &OsStr) -> Result<(), Failed> {
+    // `which` would expand a leading `~`, but `exec` does not
+    let literal = |path| env::join_paths(env::split_paths(&path).map(|it| Path::new(".").join(it)));
+    let path = env::var_os("PATH").and_then(|path| literal(path).ok());
     // other errors mean that there is no `PATH`, and then the system has a default
-    if which::which(program) != Err(which::Error::CannotFindBinaryPath) {
+    if which::which_in(program, path, ".") != Err(which::Error::CannotFindBinaryPath) {
         return Ok(());
     }
     let kind = if program.as_bytes().contains(&b'/') && Path::new(program).exists() {

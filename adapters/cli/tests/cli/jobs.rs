@@ -261,6 +261,10 @@ fn a_ticket_is_taken_up_once() {
         let refused = outcome(run_on(&fleet.urls(), &["--ticket", &ticket, program]));
         assert_eq!(refused.code(), status, "{}", refused.stderr);
     }
+    // `exec` does not expand `~`
+    let mut command = run_on(&fleet.urls(), &["--ticket", &ticket, "sh"]);
+    command.env("HOME", "/").env("PATH", "~/bin");
+    assert_eq!(outcome(command).code(), 127);
     let ran = run(&ticket);
     assert_eq!(
         (ran.code(), &*ran.stdout),
