@@ -515,10 +515,13 @@ pub(crate) fn printable(line: &str) -> String {
 
 /// Formats a duration for people: with tenths of a second only below a minute.
 pub(crate) fn span(span: Duration) -> String {
-    if span < Duration::from_mins(1) {
-        format!("{:.1}s", span.as_secs_f64())
-    } else {
-        humantime::format_duration(Duration::from_secs(span.as_secs())).to_string()
+    const DAY: u64 = 24 * 60 * 60;
+    let text = |seconds| humantime::format_duration(Duration::from_secs(seconds));
+    match span.as_secs() {
+        ..60 => format!("{:.1}s", span.as_secs_f64()),
+        // humantime would count in months of 30.44 days
+        long if long > 30 * DAY => format!("{}days {}", long / DAY, text(long % DAY)),
+        seconds => text(seconds).to_string(),
     }
 }
 
@@ -572,6 +575,13 @@ mod tests {
 
     /// 2023-11-14T22:13:20.123Z
     const UNTIL: u64 = 1_700_000_000_123;
+
+    #[test]
+    fn the_largest_unit_of_a_span_is_a_day() {
+        assert_eq!(span(Duration::from_mins(61)), "1h 1m");
+        assert_eq!(span(Duration::from_hours(24)), "1day");
+        assert_eq!(span(Duration::from_hours(49 * 24 - 1)), "48days 23h");
+    }
 
     fn keys(keys: &[&'static str]) -> Keys {
         Keys::new(keys.iter().copied()).unwrap()
