@@ -5,6 +5,7 @@
     reason = "the doc comments of options are the help text, shown as they are"
 )]
 
+use core::error::Error;
 use core::fmt::Display;
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -42,6 +43,7 @@ const STRAY_URL: &str = "the URL of a node can't be KEY, CMD or the value of ano
                          --node once for each URL, or --shard once for each group";
 const STRAY_PEM: &str =
     "a text in PEM format is in the wrong place: options take the name of a file";
+const STRAY_TICKET: &str = "a ticket can't be KEY, CMD or the value of another option: use `quorlock run --ticket TICKET CMD`";
 
 /// Run programs under a lock that a quorum of Redis servers grants.
 #[derive(Debug, Parser)]
@@ -209,6 +211,11 @@ fn is_off(value: OsString) -> bool {
 /// Replaces an error that quotes a word which may have a secret.
 fn hide_secrets(error: clap::Error) -> clap::Error {
     let words: Vec<_> = error.context().map(|(_, word)| word.to_string()).collect();
+    // even a damaged ticket shows the key and its owner
+    let is_ticket = words.iter().any(|word| word.starts_with("--ticket "));
+    if let Some(fault) = error.source().filter(|_| is_ticket) {
+        return refusal(format_args!("--ticket: {fault}"));
+    }
     // clap leaves out the value of an unknown option after `=`, but not after another sign
     let is_sign = |it: char| !it.is_alphanumeric() && it != '-' && it != '_';
     let has_value = |word: &String| word.starts_with("--") && word.contains(is_sign);
@@ -217,8 +224,8 @@ fn hide_secrets(error: clap::Error) -> clap::Error {
     stray.or(is_joined.then_some(JOINED)).map_or(error, refusal)
 }
 
-/// Returns an error if `word` is the URL of a node or a PEM text, because both may contain a secret. For example, after `--node
-/// URL URL` the second URL would become KEY or CMD, and logs would show its password.
+/// Returns an error if `word` is the URL of a node, a ticket or a PEM text, because these may contain a secret. For example, after
+/// `--node URL URL` the second URL would become KEY or CMD, and logs would show its password.
 fn stray(word: &[u8]) -> Option<&'static str> {
     const SCHEMES: [&str; 6] = [
         "redis://",
@@ -228,7 +235,11 @@ fn stray(word: &[u8]) -> Option<&'static str> {
         "valkey://",
         "valkeys://",
     ];
-    let word = String::from_utf8_lossy(word).to_lowercase();
+    let word = String::from_utf8_lossy(word);
+    if word.parse::<Ticket>().is_ok() {
+        return Some(STRAY_TICKET);
+    }
+    let word = word.to_lowercase();
     let has = |part: &str| word.contains(part);
     // many keys would also be valid host names or paths, so only these forms count
     let is_url_form =
@@ -598,7 +609,7 @@ pub(crate) struct RunArgs {
 
     /// Skip CMD if a successful run started less than DURATION ago, or ended less than a quarter of DURATION ago.
     ///
-    /// Like --every, for hosts that try more often than CMD should run.
+    /// Like --every, for hosts that try more often than CMD should run. With 0, both options have no effect.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<49>, conflicts_with = "keys")]
     pub(crate) at_least: Option<Duration>,
 

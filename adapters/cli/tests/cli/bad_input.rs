@@ -128,6 +128,26 @@ fn a_ticket_whose_key_fits_no_variable_is_refused() {
     refuses(&[], &arguments, 64, &["NUL byte"]);
 }
 
+/// Every client with the ticket can take the lock. As KEY, a ticket would also let the command run without that lock.
+#[test]
+fn a_damaged_or_misplaced_ticket_is_refused_and_not_shown() {
+    let owner = format!("{}-{}", "1".repeat(32), "0".repeat(11));
+    let ticket = |ttl: u32| format!("quorlock-ticket-1:Key:{ttl}:{}:5:{owner}", u64::MAX);
+    let (whole, short) = (ticket(10_000), ticket(100));
+    let quoted = format!("\"{whole}\"");
+    let table: [(&[&str], &str); 4] = [
+        (&["--ticket", &quoted, "true"], "--ticket: "),
+        (&["--ticket", &short, "true"], "too short"),
+        (&[&whole, "true"], "run --ticket TICKET"),
+        (&["--ttl", &whole, "true"], "run --ticket TICKET"),
+    ];
+    for (arguments, error) in table {
+        let arguments = [&["--embedded=1"], arguments].concat();
+        let stderr = refuses(&[], &arguments, 64, &[error]);
+        assert!(!stderr.contains(&owner), "{stderr}");
+    }
+}
+
 #[test]
 fn options_that_can_not_work() {
     let _turn = turn::take();
