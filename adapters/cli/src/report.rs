@@ -517,11 +517,12 @@ pub(crate) fn printable(line: &str) -> String {
 pub(crate) fn span(span: Duration) -> String {
     const DAY: u64 = 24 * 60 * 60;
     let text = |seconds| humantime::format_duration(Duration::from_secs(seconds));
-    match span.as_secs() {
-        ..60 => format!("{:.1}s", span.as_secs_f64()),
-        // humantime would count in months of 30.44 days
-        long if long > 30 * DAY => format!("{}days {}", long / DAY, text(long % DAY)),
-        seconds => text(seconds).to_string(),
+    // from 30.44 days on, humantime would count in months
+    match (span.as_secs() / DAY, span.as_secs() % DAY) {
+        (0, ..60) => format!("{:.1}s", span.as_secs_f64()),
+        (..30, _) => text(span.as_secs()).to_string(),
+        (days, 0) => format!("{days}days"),
+        (days, rest) => format!("{days}days {}", text(rest)),
     }
 }
 
@@ -581,6 +582,7 @@ mod tests {
         assert_eq!(span(Duration::from_mins(61)), "1h 1m");
         assert_eq!(span(Duration::from_hours(24)), "1day");
         assert_eq!(span(Duration::from_hours(49 * 24 - 1)), "48days 23h");
+        assert_eq!(span(Duration::from_hours(49 * 24)), "49days");
     }
 
     fn keys(keys: &[&'static str]) -> Keys {
