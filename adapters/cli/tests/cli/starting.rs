@@ -143,19 +143,25 @@ fn a_keeper_that_is_stopped_while_it_reads_a_long_command_is_continued() {
         #include <signal.h>
         #include <string.h>
         #include <sys/socket.h>
+        #include <sys/stat.h>
 
         ssize_t recv(int file, void *bytes, size_t length, int flags) {
             static int calls;
             ssize_t result = recvfrom(file, bytes, length, flags, 0, 0);
-            if (!strcmp(program_invocation_short_name, "lock-keeper") && !calls++) raise(SIGSTOP);
+            if (!strcmp(program_invocation_short_name, "lock-keeper") && !calls++) {
+                mkdir("stopped", 0700);
+                raise(SIGSTOP);
+            }
             return result;
         }"#;
     let long = "x".repeat(100_000);
     let words = ["key", "sh", "-c", "exit 7", &long, &long];
     let mut command = run_on(&fleet.urls(), &words);
     command.env("LD_PRELOAD", preload(&marks, source));
+    command.current_dir(marks.directory());
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
+    assert!(marks.path("stopped").exists());
 }
 
 /// Otherwise the job would count as done, although it has not run.
@@ -180,7 +186,7 @@ fn a_missing_program_is_a_failure_even_if_the_starter_cannot_report_it() {
     assert_eq!(outcome.code(), 127, "{}", outcome.stderr);
     assert!(
         !outcome.stderr.contains("/missing"),
-        "the report has arrived"
+        "the hook did not block the report"
     );
     assert_empty(&fleet);
 }
