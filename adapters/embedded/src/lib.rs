@@ -29,7 +29,7 @@
 //! * `KEYS` refuses a pattern if its length times the total length of the keys exceeds 2^30.
 //! * Most commands that locks do not need are missing, such as `EXPIRE`, `MGET` and the subcommand `HELP`. There is no `SCAN` either,
 //!   so `quorlock list` does not work.
-//! * A key is a string or a sorted set. For a lock key of a wrong type, use `ZADD`.
+//! * A key is a string or a sorted set. To test a lock whose key has a wrong type, create the key with `ZADD`.
 //! * `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers without leading zeros.
 //! * Scripts do not call `TIME`, so they still work if it is [forbidden](ServerConfig::forbidden).
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.

@@ -108,7 +108,7 @@ fn key_command(rng: &mut Rng) -> Command {
     }
 }
 
-/// Makes a sorted set of any key. That is a wrong type for most of them.
+/// `ZADD` on a random key. Most commands then find a wrong type there.
 fn wrong_type_command(rng: &mut Rng) -> Command {
     let member = choose(rng, &scripts::COUNTERS).into();
     command("ZADD", [key(rng), b"1".into(), member])
