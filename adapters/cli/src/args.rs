@@ -118,7 +118,7 @@ impl Cli {
             Action::Status(status) => (&status.ask.nodes, status.key.as_deref().and_then(stray)),
             Action::Unlock(lock) | Action::Watch(lock) => (&lock.ask.nodes, stray(&lock.key)),
         };
-        if let Some(error) = nodes.stray_url().or(error) {
+        if let Some(error) = nodes.stray_secret().or(error) {
             return Err(error);
         }
         if let Action::Run(run) = &mut self.command {
@@ -160,14 +160,14 @@ fn refusal(text: impl Display) -> clap::Error {
 }
 
 impl NodeArgs {
-    /// The error if a TLS option has the URL of a node as its value. A later error would show that value.
-    fn stray_url(&self) -> Option<&'static str> {
+    /// The error if a TLS option has a ticket or the URL of a node as its value. A later error would show that value.
+    fn stray_secret(&self) -> Option<&'static str> {
         let files = [&self.ca_file, &self.cert_file, &self.key_file]
             .into_iter()
             .flatten();
         let files = files.map(|it| it.as_os_str().as_bytes());
         let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
-        values.filter_map(stray).find(|it| *it == STRAY_URL)
+        values.filter_map(stray).find(|it| *it != STRAY_PEM)
     }
 }
 
@@ -235,12 +235,11 @@ fn stray(word: &[u8]) -> Option<&'static str> {
         "valkey://",
         "valkeys://",
     ];
-    let word = String::from_utf8_lossy(word);
-    if word.parse::<Ticket>().is_ok() {
+    let word = String::from_utf8_lossy(word).to_lowercase();
+    let has = |part: &str| word.contains(part);
+    if has("quorlock-ticket-1:") {
         return Some(STRAY_TICKET);
     }
-    let word = word.to_lowercase();
-    let has = |part: &str| word.contains(part);
     // many keys would also be valid host names or paths, so only these forms count
     let is_url_form =
         has("://") || word.starts_with(':') && has("@") || word.starts_with('/') && has("pass=");
@@ -603,13 +602,13 @@ pub(crate) struct RunArgs {
     /// Run CMD once per interval, even if several hosts start it.
     ///
     /// For a job that cron starts on several hosts: one host runs CMD, and the others end with 0. If CMD fails, the next host tries
-    /// it. The clocks of the hosts may differ by a little less than half of the interval.
+    /// it. The clocks of the hosts may differ by a little less than half of the interval. With 0, CMD is never skipped.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<99>, conflicts_with_all = ["at_least", "keys"])]
     pub(crate) every: Option<Duration>,
 
     /// Skip CMD if a successful run started less than DURATION ago, or ended less than a quarter of DURATION ago.
     ///
-    /// Like --every, for hosts that try more often than CMD should run. With 0, both options have no effect.
+    /// Like --every, for hosts that try more often than CMD should run. With 0, CMD is never skipped.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<49>, conflicts_with = "keys")]
     pub(crate) at_least: Option<Duration>,
 

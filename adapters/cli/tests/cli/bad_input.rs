@@ -135,11 +135,13 @@ fn a_damaged_or_misplaced_ticket_is_refused_and_not_shown() {
     let ticket = |ttl: u32| format!("quorlock-ticket-1:Key:{ttl}:{}:5:{owner}", u64::MAX);
     let (whole, short) = (ticket(10_000), ticket(100));
     let quoted = format!("\"{whole}\"");
-    let table: [(&[&str], &str); 4] = [
+    let table: [(&[&str], &str); 6] = [
         (&["--ticket", &quoted, "true"], "--ticket: "),
         (&["--ticket", &short, "true"], "too short"),
         (&[&whole, "true"], "run --ticket TICKET"),
+        (&[&quoted, "true"], "run --ticket TICKET"),
         (&["--ttl", &whole, "true"], "run --ticket TICKET"),
+        (&["--ca-file", &whole, "key", "true"], "run --ticket TICKET"),
     ];
     for (arguments, error) in table {
         let arguments = [&["--embedded=1"], arguments].concat();
