@@ -517,10 +517,10 @@ pub(crate) fn printable(line: &str) -> String {
 pub(crate) fn span(span: Duration) -> String {
     const DAY: u64 = 24 * 60 * 60;
     let text = |seconds| humantime::format_duration(Duration::from_secs(seconds));
-    // from 30.44 days on, humantime would count in months
+    // humantime counts in months of 30.44 days, which suits only spans of years
     match (span.as_secs() / DAY, span.as_secs() % DAY) {
         (0, ..60) => format!("{:.1}s", span.as_secs_f64()),
-        (..30, _) => text(span.as_secs()).to_string(),
+        (..30 | 366.., _) => text(span.as_secs()).to_string(),
         (days, 0) => format!("{days}days"),
         (days, rest) => format!("{days}days {}", text(rest)),
     }
@@ -578,7 +578,7 @@ mod tests {
     const UNTIL: u64 = 1_700_000_000_123;
 
     #[test]
-    fn the_largest_unit_of_a_span_is_a_day() {
+    fn a_span_of_less_than_a_year_has_no_months() {
         assert_eq!(span(Duration::from_mins(61)), "1h 1m");
         assert_eq!(span(Duration::from_hours(24)), "1day");
         assert_eq!(span(Duration::from_hours(49 * 24 - 1)), "48days 23h");
