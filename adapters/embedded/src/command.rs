@@ -700,12 +700,17 @@ fn condition(options: &[Bytes]) -> Result<impl Fn(Expiry, i64) -> bool, Failure>
 
 /// `ZADD key [XX] [GT] [CH] score member [score member ...]`, only with whole numbers. `XX` adds no new member, and `GT` never
 /// lowers a score. The reply counts new members, and with `CH` also those with a new score.
-pub(crate) fn zadd(call: &mut Call<'_>, name: &Bytes, words: &[Bytes]) -> CommandResult {
-    if words.len() == 1 {
+pub(crate) fn zadd(
+    call: &mut Call<'_>,
+    name: &Bytes,
+    first: &Bytes,
+    rest: &[Bytes],
+) -> CommandResult {
+    if rest.is_empty() {
         return Err(Failure::arity("zadd"));
     }
     let (mut adds, mut only_greater, mut counts_changes) = (true, false, false);
-    let words = words.iter().skip_while(|word| {
+    let words = [first].into_iter().chain(rest).skip_while(|word| {
         match word.to_ascii_lowercase().as_slice() {
             b"gt" => only_greater = true,
             b"ch" => counts_changes = true,

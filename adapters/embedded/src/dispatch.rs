@@ -117,8 +117,6 @@ type CommandSpec = (&'static str, Handler);
 enum Handler {
     Any(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
     Group(&'static [CommandSpec]),
-    /// A key, and at least one more argument.
-    KeyAndMore(fn(&mut Call<'_>, &Bytes, &[Bytes]) -> CommandResult),
     None(fn(&mut Call<'_>) -> CommandResult),
     One(fn(&mut Call<'_>, &Bytes) -> CommandResult),
     OneOrMore(fn(&mut Call<'_>, &[Bytes]) -> CommandResult),
@@ -162,7 +160,7 @@ const COMMANDS: &[CommandSpec] = &[
     ("type", Handler::One(command::type_of)),
     ("unsubscribe", Handler::Any(command::unsubscribe)),
     ("wait", Handler::Two(command::wait)),
-    ("zadd", Handler::KeyAndMore(command::zadd)),
+    ("zadd", Handler::TwoOrMore(command::zadd)),
     ("zscore", Handler::Two(command::zscore)),
 ];
 
@@ -208,9 +206,6 @@ fn run(call: &mut Call<'_>, name: &str, handler: &Handler, arguments: &[Bytes]) 
     match (handler, arguments) {
         (Handler::Any(run), all) | (Handler::OneOrMore(run), all @ [_, ..]) => {
             admitted.and_then(|()| run(call, all))
-        }
-        (Handler::KeyAndMore(run), [key, rest @ ..]) if !rest.is_empty() => {
-            admitted.and_then(|()| run(call, key, rest))
         }
         (Handler::None(run), []) => admitted.and_then(|()| run(call)),
         (Handler::One(run), [a]) => admitted.and_then(|()| run(call, a)),
