@@ -142,22 +142,20 @@ impl Store {
         now: ServerTime,
     ) -> Result<(), Failure> {
         let (is_new, bytes) = match self.value(key, now) {
-            None => (true, cost(&key.name) + cost(member)),
+            None => (true, cost(member)),
             Some(Data::Scores(scores)) if scores.contains_key(member) => (false, 0),
             Some(Data::Scores(_)) => (false, cost(member)),
             Some(Data::String(_)) => return Err(Failure::WRONG_TYPE),
         };
-        self.make_room(usize::from(is_new), bytes, now)?;
+        let keys = usize::from(is_new);
+        self.make_room(keys, bytes + keys * cost(&key.name), now)?;
         if is_new {
             self.put(key, Data::Scores(BTreeMap::new()), Expiry::Never);
         }
-        if let Some(Data::Scores(scores)) = self.entries.get_mut(key).map(|it| &mut it.value)
-            && scores
-                .insert(Bytes::copy_from_slice(member), score)
-                .is_none()
-        {
-            self.used += cost(member);
+        if let Some(Data::Scores(scores)) = self.entries.get_mut(key).map(|it| &mut it.value) {
+            scores.insert(Bytes::copy_from_slice(member), score);
         }
+        self.used += bytes;
         self.changed = true;
         Ok(())
     }
