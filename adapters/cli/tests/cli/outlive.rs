@@ -12,8 +12,8 @@ use quorlock_tests::{make_pipe, turn};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getpgid, kill_process, prlimit};
 
 use super::support::{
-    Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_script, state,
-    through, wait_for_death, wait_until,
+    Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_preloaded,
+    run_script, state, through, wait_for_death, wait_until,
 };
 
 #[test]
@@ -63,9 +63,7 @@ fn a_signal_reaches_a_chain_of_short_steps_that_the_command_has_left() {
     let step = "[ $1 -lt 500 ] || exec touch missed; sleep 0.01; sh step $(($1 + 1)) &";
     fs::write(marks.path("step"), step).unwrap();
     let script = "sh step 0; echo $$ > part; mv part pid";
-    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
-    command.env("LD_PRELOAD", preload(&marks, pause));
-    command.current_dir(marks.directory());
+    let command = run_preloaded(&fleet, &marks, pause, &["key", "--", "sh", "-c", script]);
     let running = Running::start(command);
     let pid = marks.pid("pid");
     wait_until("the keeper to see the end", || {
@@ -231,9 +229,7 @@ const SLOW_STARTER: &str = r#"
 fn the_command_does_not_start_if_both_quorlock_and_the_keeper_were_just_killed() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let mut command = run_on(&fleet.urls(), &["key", "touch", "ran"]);
-    command.env("LD_PRELOAD", preload(&marks, SLOW_STARTER));
-    command.current_dir(marks.directory());
+    let command = run_preloaded(&fleet, &marks, SLOW_STARTER, &["key", "touch", "ran"]);
     let running = Running::start(command);
     let starter = marks.pid("pid");
     let keeper = parent(starter);

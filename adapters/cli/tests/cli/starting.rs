@@ -7,7 +7,7 @@ use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 use serde_json::json;
 
-use super::support::{Marks, Running, assert_empty, outcome, preload, run_on, wait_for_key};
+use super::support::{Marks, Running, assert_empty, outcome, run_preloaded, wait_for_key};
 use super::terminal::Shell;
 
 /// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
@@ -34,10 +34,7 @@ fn disturbed(fleet: &Fleet, marks: &Marks, parent: &str, instead: &str, words: &
             return result;
         }}"#
     );
-    let mut command = run_on(&fleet.urls(), words);
-    command.env("LD_PRELOAD", preload(marks, &source));
-    command.current_dir(marks.directory());
-    command
+    run_preloaded(fleet, marks, &source, words)
 }
 
 /// A terminal with the script `start`, which runs [`disturbed`]. Its node runs as long as the fleet is kept.
@@ -95,8 +92,7 @@ fn the_command_has_the_signal_mask_of_quorlock() {
             unsetenv(\"LD_PRELOAD\");
         }";
     let words = ["key", "grep", "SigBlk", "/proc/self/status"];
-    let mut command = run_on(&fleet.urls(), &words);
-    command.env("LD_PRELOAD", preload(&marks, source));
+    let command = run_preloaded(&fleet, &marks, source, &words);
     assert_eq!(outcome(command).stdout, "SigBlk:\t0000008000080200\n");
 }
 
@@ -156,9 +152,7 @@ fn a_keeper_that_is_stopped_while_it_reads_a_long_command_is_continued() {
         }"#;
     let long = "x".repeat(100_000);
     let words = ["key", "sh", "-c", "exit 7", &long, &long];
-    let mut command = run_on(&fleet.urls(), &words);
-    command.env("LD_PRELOAD", preload(&marks, source));
-    command.current_dir(marks.directory());
+    let command = run_preloaded(&fleet, &marks, source, &words);
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 7, "{}", outcome.stderr);
     assert!(marks.path("stopped").exists());
@@ -180,8 +174,12 @@ fn a_missing_program_is_a_failure_even_if_the_starter_cannot_report_it() {
             errno = ENOBUFS;
             return -1;
         }"#;
-    let mut command = run_on(&fleet.urls(), &["--at-least", "1m", "key", "/missing"]);
-    command.env("LD_PRELOAD", preload(&marks, source));
+    let command = run_preloaded(
+        &fleet,
+        &marks,
+        source,
+        &["--at-least", "1m", "key", "/missing"],
+    );
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 127, "{}", outcome.stderr);
     assert!(
@@ -268,8 +266,7 @@ fn the_command_does_not_start_after_a_known_loss() {
             return epoll_pwait(poll, events, most, timeout, 0);
         }"#;
     let words = ["--json", "--ttl", "6s", "key", "echo", "ran"];
-    let mut command = run_on(&fleet.urls(), &words);
-    command.env("LD_PRELOAD", preload(&marks, source));
+    let command = run_preloaded(&fleet, &marks, source, &words);
     let running = Running::start(command);
     wait_for_key(&fleet, "key");
     Connection::to(&fleet[0]).call(&["SET", "key", "other"]);
@@ -299,9 +296,7 @@ fn the_command_does_not_start_if_the_lease_ends_right_after_the_grant() {
             return syscall(SYS_write, file, bytes, length);
         }"#;
     let words = ["--json", "--ttl", "1s", "key", "touch", "ran"];
-    let mut command = run_on(&fleet.urls(), &words);
-    command.env("LD_PRELOAD", preload(&marks, source));
-    command.current_dir(marks.directory());
+    let command = run_preloaded(&fleet, &marks, source, &words);
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
@@ -343,8 +338,7 @@ fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() 
             if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)) abort();
         }";
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let mut command = run_on(&fleet.urls(), &["key", "echo", "ran"]);
-    command.env("LD_PRELOAD", preload(&marks, source));
+    let command = run_preloaded(&fleet, &marks, source, &["key", "echo", "ran"]);
     let ran = outcome(command);
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }

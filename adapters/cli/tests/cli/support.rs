@@ -249,6 +249,14 @@ pub(crate) fn preload(marks: &Marks, code: &str) -> PathBuf {
     library
 }
 
+/// A `quorlock run` in the directory of `marks`, with this C code as a [`preload`].
+pub(crate) fn run_preloaded(fleet: &Fleet, marks: &Marks, code: &str, words: &[&str]) -> Command {
+    let mut command = run_on(&fleet.urls(), words);
+    command.env("LD_PRELOAD", preload(marks, code));
+    command.current_dir(marks.directory());
+    command
+}
+
 /// The state of a process as a letter, see proc(5). `X` if there is no such process.
 pub(crate) fn state(pid: Pid) -> char {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
