@@ -17,8 +17,13 @@ pub struct ServerConfig {
     /// program has had another node at this address, with the same clients.
     pub first_incarnation: bool,
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
-    /// `client|kill`. This is for tests, because managed services forbid some commands. The scripts of this node never call `mget`
-    /// or `time`, and always need `get` and `pttl`. Redis 7.0 words the error of a script differently.
+    /// `client|kill`. This is for tests, because managed services forbid some commands.
+    ///
+    /// Test a real ACL on a real server, because this node differs from one:
+    /// * Its scripts never call `info`, `mget`, `pubsub`, `setrange`, `time`, `zcard` or `zremrangebyscore`. They call `get` and
+    ///   `pttl` more often than the Lua scripts, and `pexpire` less often.
+    /// * It can refuse `auth`, `hello` and `quit`, as a proxy may. A real ACL always allows them.
+    /// * Redis 7.0 words the error of a script differently.
     pub forbidden: Vec<String>,
     /// The limits of the node.
     pub limits: ServerLimits,

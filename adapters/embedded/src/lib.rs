@@ -31,7 +31,7 @@
 //!   so `quorlock list` does not work.
 //! * A key is a string or a sorted set. To test a lock whose key has a wrong type, create the key with `ZADD`.
 //! * `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers without leading zeros.
-//! * Scripts do not call `TIME`, so they still work if it is [forbidden](ServerConfig::forbidden).
+//! * Scripts call fewer commands, so they still work if `TIME` and some others are [forbidden](ServerConfig::forbidden).
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
 //!   before.
@@ -40,7 +40,7 @@
 //! * A node of a cluster learns the owners of the slots from its caller, by [`set_cluster`](Node::set_cluster).
 //!   `PUBLISH` does not reach the other nodes.
 //! * `CLIENT KILL` finds connections only by their ids, and the only user is `default`.
-//! * A script may get `OOM` after its first write. So on a full node, a failed acquire may leave some of its keys.
+//! * A script or a `ZADD` may get `OOM` after its first write. So on a full node, a failed acquire may leave some of its keys.
 //! * There is no `WAITAOF`, so a client can't use [`Replication::fsync`](quorlock_core::Replication::fsync).
 //! * A [`Server`] reads no requests while the socket of its client is full. So a client that sends megabytes must read meanwhile.
 //! * The default [`ServerLimits`] are lower than those of a server.
