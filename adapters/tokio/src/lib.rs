@@ -7,6 +7,7 @@ use core::task::{Context, Poll, ready};
 use core::{future::poll_fn, net::SocketAddr, panic::AssertUnwindSafe};
 use std::{io, panic::catch_unwind, sync::Arc, sync::mpsc, thread, time::Instant};
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 pub use quorlock_driver::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -119,7 +120,8 @@ impl Runtime for TokioRuntime {
 /// runtime poll its sockets once before it fires.
 struct TokioTimer {
     sleep: Pin<Box<Sleep>>,
-    looking: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// `yield_now` is ready at its second poll, which may come too early. In this set, it is polled again only after tokio wakes it.
+    looking: Option<FuturesUnordered<Task>>,
     runtime: TokioRuntime,
 }
 
@@ -128,13 +130,10 @@ impl Future for TokioTimer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
-            let looking = self.looking.get_or_insert_with(|| Box::pin(yield_now()));
-            if looking.as_mut().poll(cx).is_pending() {
-                // tokio wakes the caller only after its task has yielded, and a task that blocks never yields
-                if Handle::try_current().is_ok_and(|it| it.id() != self.runtime.handle.id()) {
-                    cx.waker().wake_by_ref();
-                }
-                return Poll::Pending;
+            // a task of another runtime may block, and then tokio would never wake it
+            if Handle::try_current().is_ok_and(|it| it.id() == self.runtime.handle.id()) {
+                let start = || [Box::pin(yield_now()) as Task].into_iter().collect();
+                ready!(self.looking.get_or_insert_with(start).poll_next_unpin(cx));
             }
             self.looking = None;
             return Poll::Ready(());

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use core::future::poll_fn;
+use core::task::Poll;
 use core::time::Duration;
 use std::io::Write;
 use std::net::TcpListener;
@@ -57,6 +58,33 @@ fn a_task_that_never_sleeps_reads_what_has_arrived() {
     }));
     let polls = counted.recv().unwrap();
     assert!(polls <= 3, "the reply was read after {polls} polls");
+}
+
+/// After `SIGCONT`, tokio knows nothing of the replies that have arrived, and all timers are due. A caller may then wake the
+/// client's task again. If the timer fired at that second poll, the client would end a healthy connection.
+#[test]
+fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let runtime = TokioRuntime::on_own_thread().unwrap();
+    let (inner, (sender, was_read)) = (runtime.clone(), mpsc::channel());
+    runtime.spawn(Box::pin(async move {
+        let connecting = inner.connect_tcp(listener.local_addr().unwrap());
+        let mut stream = connecting.await.unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        server.write_all(b"+OK\r\n").unwrap();
+        let mut timer = inner.timer(inner.now());
+        thread::sleep(Duration::from_millis(50));
+        poll_fn(|cx| {
+            if timer.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            timer.as_mut().poll(cx)
+        })
+        .await;
+        let read = poll_fn(|cx| Poll::Ready(stream.poll_read(cx, &mut [0; 8])));
+        sender.send(read.await.is_ready()).unwrap();
+    }));
+    assert_eq!(was_read.recv_timeout(Duration::from_secs(10)), Ok(true));
 }
 
 /// With equal numbers, all clients would pause equally long, and split their votes again.
