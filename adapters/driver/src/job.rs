@@ -205,7 +205,7 @@ impl Job {
     /// # Errors
     /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
     /// the lock was lost before the work was done. [`AcquireError::MayBeDone`] if another host may have done the job, and this
-    /// host could not check that before the mark expired.
+    /// host could not check that before the mark expired. That error comes even while the nodes are still unreachable.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -275,6 +275,7 @@ impl Job {
             began,
             doubt: self.first_doubt(&tried, began),
             has_seen_holder: false,
+            sees_holder: false,
         };
         let mut limit = patience;
         loop {
@@ -296,7 +297,7 @@ impl Job {
                 limit = patience.max(self.while_running);
             }
             let left = limit.saturating_sub(host.waited());
-            if left.is_zero() || refused.is_final() {
+            if left.is_zero() || refused.is_final() || host.waits_in_vain() {
                 return Err(host.give_up(refused));
             }
             // A single request keeps its place in a fair queue, and lets the holder of a deleted key notice its loss.
@@ -307,6 +308,9 @@ impl Job {
                 }
                 if let Some(again) = host.marked_for().await? {
                     return Ok(JobTurn::DoneElsewhere(again));
+                }
+                if host.waits_in_vain() {
+                    return Err(host.give_up(refused));
                 }
             };
         }
@@ -508,6 +512,8 @@ struct WaitingHost<'a> {
     began: Instant,
     doubt: Option<Doubt>,
     has_seen_holder: bool,
+    /// Whether the last look has shown a holder.
+    sees_holder: bool,
 }
 
 impl WaitingHost<'_> {
@@ -519,6 +525,12 @@ impl WaitingHost<'_> {
     fn may_have_missed_mark(&self) -> bool {
         let doubt = self.doubt.as_ref();
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
+    }
+
+    /// Whether this host must not run the job, and can no longer learn its result. A mark that it finds later may be that of
+    /// another run.
+    fn waits_in_vain(&self) -> bool {
+        self.may_have_missed_mark() && !self.sees_holder && self.waited() >= self.job.done_for
     }
 
     fn on_grant(self, guard: Guard) -> Result<JobTurn, AcquireError> {
@@ -560,7 +572,7 @@ impl WaitingHost<'_> {
         }
     }
 
-    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt` and `has_seen_holder`.
+    /// How long the marks of the job still keep every host from getting its lock. Also notes what the nodes have shown.
     ///
     /// # Errors
     /// Too many nodes refuse permanently to show the mark.
@@ -571,9 +583,11 @@ impl WaitingHost<'_> {
             let nodes = client.nodes().into_iter();
             let unusable = nodes.filter_map(|it| Some((it.name, it.problem?)));
             self.note_outage(unusable.collect());
+            self.sees_holder = false;
             return Ok(None);
         };
-        self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
+        self.sees_holder = matches!(status.holder, Holder::Held { .. });
+        self.has_seen_holder |= self.sees_holder;
         let blocking = job.blocking(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();

@@ -1718,6 +1718,40 @@ fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
+/// If it waited for the end of the outage, it would take the mark of a later run for its own.
+#[test]
+fn a_host_skips_its_run_without_waiting_for_the_end_of_the_outage() {
+    for outage in [Hosts::freeze, Hosts::refuse] {
+        let world = Hosts::new(1, 0);
+        outage(&world, 0, INTERVAL * 5);
+        let job = world.builder().build().unwrap().job("job").every(INTERVAL);
+        let error = world.run(job.run(async { Ok::<_, ()>(()) })).unwrap_err();
+        let is_skipped = matches!(error, RunError::Acquire(AcquireError::MayBeDone { .. }));
+        assert!(is_skipped, "{error}");
+        assert!(world.time() < INTERVAL * 3 / 5, "{:?}", world.time());
+    }
+}
+
+/// The host can no longer run the job, but it can still learn the result.
+#[test]
+fn a_host_in_doubt_waits_for_a_holder_that_it_sees() {
+    let world = Hosts::new(1, 0);
+    let [first, second] = connected(&world).map(|it| it.job("job").at_least(SECOND * 8));
+    let clock = world.clone();
+    let _first = world.spawn(first.run(async move {
+        clock.sleep(INTERVAL).await;
+        Ok::<_, ()>(())
+    }));
+    let turn = world.clone().run(async move {
+        world.sleep(SECOND).await;
+        let mut turn = pin!(second.acquire_within(Duration::MAX));
+        assert!(within(&world, SECOND, &mut turn).await.is_none());
+        world.sleep(SECOND * 4).await;
+        turn.await
+    });
+    assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
+}
+
 /// The outage is shorter than a round, so the first try of the second host is granted after the mark has expired.
 #[test]
 fn a_host_whose_first_try_outlasts_the_mark_does_not_run_the_job() {
