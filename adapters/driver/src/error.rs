@@ -276,6 +276,9 @@ impl Refusal {
             return "it is free, but another client is ahead in its queue".to_owned();
         }
         let why = match free_in {
+            Some(Duration::ZERO) => {
+                format!("{client} client held it at the last try, and it may be free by now")
+            }
             Some(span) => format!(
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
@@ -482,6 +485,13 @@ mod tests {
             let text = refusal.why_contended(free_in);
             assert!(text.starts_with("this client holds it"), "{text}");
         }
+    }
+
+    /// The process of the waiter was suspended until after its deadline.
+    #[test]
+    fn an_error_names_no_present_holder_after_the_end_of_the_lease() {
+        let text = refusal_with(Vec::new()).why_contended(Some(Duration::ZERO));
+        assert!(text.contains("may be free by now"), "{text}");
     }
 
     #[test]
