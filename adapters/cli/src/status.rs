@@ -289,15 +289,15 @@ fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
     }
 }
 
-/// A node that refuses to read the key would also refuse to lock it, so it does not vote. Nor does a node of a cluster that can't
-/// name the primary of the key. A key of another type is no fault of the node.
+/// A node that refuses to read the key would also refuse to lock it, so it does not vote. Nor does a node of a cluster whose
+/// redirect leads to no primary of the key. A key of another type is no fault of the node.
 fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     for (name, stored) in &status.nodes {
         let problem = match stored {
             Err(CommandError::Refused(error)) if error.code() != "WRONGTYPE" => {
                 Problem::Server(error.clone())
             }
-            Err(CommandError::NotSent(Problem::NoAddress)) => Problem::NoAddress,
+            Err(CommandError::NotSent(it @ (Problem::Moving | Problem::NoAddress))) => it.clone(),
             _ => continue,
         };
         if let Some(node) = nodes.iter_mut().find(|node| node.name == *name) {

@@ -351,6 +351,25 @@ fn status_follows_a_key_to_a_new_primary() {
     assert!(asked.stdout.contains(&new.address().to_string()));
 }
 
+/// Only the old primary knows that the slot moves, so the two nodes redirect to each other.
+#[test]
+fn status_and_unlock_fail_if_no_node_serves_the_key() {
+    let _turn = turn::take();
+    let cluster = Cluster::start(&Options::new());
+    let slot = slot_of(&cluster[0], "job");
+    let (from, to) = (home_of(slot), (home_of(slot) + 1) % PRIMARIES);
+    let id = Connection::to(&cluster[to]).call(&["CLUSTER", "MYID"]);
+    let (slot, id) = (slot.to_string(), id.value().as_str().unwrap());
+    Connection::to(&cluster[from]).order(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", id]);
+    let seeds = [cluster[0].url()];
+    for command in ["status", "unlock"] {
+        let asked = outcome(quorlock_on(command, &seeds, &["--cluster", "job"]));
+        assert_eq!(asked.code(), 69, "{command}: {}", asked.stdout);
+        assert!(asked.stdout.contains("is moving"), "{}", asked.stdout);
+        assert!(!asked.stderr.contains("--wait"), "{}", asked.stderr);
+    }
+}
+
 /// A node that lacks the primary of some slot refuses all keys, but still serves commands without one.
 #[test]
 fn status_and_list_notice_that_the_cluster_is_down() {
