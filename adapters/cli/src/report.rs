@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use nix::sys::signal::{SIGXFSZ, SigSet};
+use nix::sys::signal::{SIGTTOU, SIGXFSZ};
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{
     FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release, Verdict,
@@ -451,8 +451,9 @@ impl Write for Report {
 }
 
 fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
-    // A write beyond `ulimit -f` raises this signal. It would look like one from outside, and be passed on to the command.
-    let _ = SigSet::from(SIGXFSZ).thread_block();
+    // A write beyond `ulimit -f` raises `SIGXFSZ`, which would be passed on to the command. After `stty tostop`, a write from the
+    // background raises `SIGTTOU`, which would stop the job and its renewals. If that signal is blocked, the write succeeds.
+    let _ = (SIGTTOU | SIGXFSZ).thread_block();
     for message in queue {
         match message {
             // if stderr is closed, there is no other place for the error

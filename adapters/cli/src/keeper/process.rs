@@ -382,7 +382,15 @@ impl Supervision {
         self.tree
             .signal_all(Signal::TERM, &[spared, witness.as_slice()].concat());
         // a stopped process handles `SIGTERM` only after it continues
-        self.tree.signal_all(Signal::CONT, &[]);
+        self.continue_all();
+    }
+
+    /// While the keeper ends the command, it leaves an interactive shell stopped. That shell would take the terminal away from
+    /// the user's shell, which then exits.
+    fn continue_all(&self) {
+        let shells = self.ending.map(|_| self.tree.interactive_shells());
+        self.tree
+            .signal_all(Signal::CONT, &shells.unwrap_or_default());
     }
 
     /// Sends the signals that are due. Returns when to call this again.
@@ -481,7 +489,7 @@ impl Supervision {
             // after `kill PID; kill -CONT PID`, the command must first get the other signal, and `SIGCONT` follows that
             let mut pending = self.witness.iter().flat_map(Witness::unanswered);
             if matches!(self.tree.state, CommandState::Stopped) && !pending.any(is_for_all_steps) {
-                self.tree.signal_all(signal, &[]);
+                self.continue_all();
             }
             return;
         }

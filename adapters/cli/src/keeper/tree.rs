@@ -150,6 +150,13 @@ impl ProcessTree {
         found
     }
 
+    /// The processes that behave like an interactive shell: they have left the terminal's job, and ignore `SIGTERM`.
+    pub(super) fn interactive_shells(&self) -> Vec<Pid> {
+        let mut found = self.terminal_job.map_or_else(Vec::new, |_| descendants());
+        found.retain(|pid| group_of(*pid) != self.terminal_job && ignores_term(*pid));
+        found
+    }
+
     /// The processes in the group of the command or in the terminal's job. They get the signals for all steps of a script.
     pub(super) fn steps(&self) -> Vec<Pid> {
         let groups = [Some(self.command), self.terminal_job];
@@ -418,6 +425,12 @@ fn group_of_parent() -> Option<Pid> {
 /// Whether a signal has stopped a process. `None` without /proc, or if the process is gone.
 pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
     Some(stat(pid)?.starts_with('T'))
+}
+
+/// Whether a process ignores `SIGTERM`. False without /proc, or if the process is gone.
+fn ignores_term(pid: Pid) -> bool {
+    let ignored = field::<u64>(pid, 33).unwrap_or(0);
+    (ignored >> (Signal::TERM.as_raw() - 1)) & 1 == 1
 }
 
 /// How many threads a process has.

@@ -422,6 +422,33 @@ fn a_job_that_is_suspended_for_too_long_is_ended_before_the_lease() {
     });
 }
 
+/// If it ran again, it would take the terminal from the outer shell. That shell exits when it can't read from the terminal.
+#[test]
+fn a_suspended_interactive_shell_is_killed_without_running_again() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = "kill -STOP $$; touch late; sleep 30; :";
+    shell.prepare(&fleet[0], &["--ttl", "2s"], &["sh", "-ic", script]);
+    shell.press("sh start\n");
+    wait_for_death(shell.marks().pid("quorlock"));
+    let screen = shell.screen();
+    assert!(!shell.marks().path("late").exists(), "{screen}");
+    // the outer shell may have been waiting for the first line all the time
+    shell.press("true\ntouch alive\n");
+    shell.marks().wait_for("alive");
+}
+
+/// With `tostop`, a terminal stops a job that writes to it from the background. A stopped `quorlock` would not renew its lock.
+#[test]
+fn a_message_from_the_background_does_not_stop_the_job() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    shell.prepare(&fleet[0], &[], &["touch", "done"]);
+    shell.press("stty tostop; sh start &\n");
+    wait_until("the message", || shell.screen().find("released"));
+    assert!(shell.marks().path("done").exists());
+}
+
 /// The command has ended, so only its background process can be stopped.
 #[test]
 fn a_suspension_is_reported_after_the_end_of_the_command_too() {
