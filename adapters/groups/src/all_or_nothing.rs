@@ -178,8 +178,9 @@ impl AllOrNothing {
     /// least 1 ms, and doubles each time that a single try gets no answer.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
-    /// waits for up to the whole patience. But it always waits for about twice as long as its last try has taken, if the patience
-    /// allows that. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted.
+    /// waits for up to the whole patience. But it always waits at least three times as long as its last try has taken, if the
+    /// patience allows that. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are
+    /// granted.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles
@@ -319,9 +320,10 @@ impl AllOrNothing {
             return self.patience;
         }
         let usual = self.patience / (1 << FULL_PATIENCE_AFTER.saturating_sub(self.retreats));
-        // distant nodes could not answer in less time
+        // A rival that has only the busy part releases it after a round trip or two, and the caller needs two more to get it. If the
+        // caller gave up earlier, it would wait for that part alone, and become such a rival for the next caller.
         let longest = usual
-            .max(self.try_took.saturating_mul(2))
+            .max(self.try_took.saturating_mul(4))
             .min(self.patience);
         longest.saturating_sub(self.up_to(longest / 4))
     }

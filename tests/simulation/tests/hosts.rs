@@ -692,6 +692,30 @@ fn transfers_between_a_few_accounts_are_granted() {
     assert!(granted > 450, "{granted} grants");
 }
 
+/// A caller that has the first key must outwait a rival that has only the second. Otherwise they swap keys again and again.
+#[test]
+fn distant_clients_that_want_the_same_parts_do_not_keep_refusing_each_other() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed).distant(&[160]);
+        let host = |client: Client| {
+            let both = MultiRequest::new(["a", "b"].map(|key| client.lock(key)));
+            let clock = world.clone();
+            world.spawn(async move {
+                for _ in 0..20 {
+                    let guard = both.clone().acquire().await.unwrap();
+                    clock.sleep(SECOND / 10).await;
+                    guard.release().await;
+                    clock.sleep(clock.random(SECOND / 10)).await;
+                }
+            })
+        };
+        for host in connected::<4>(&world).map(host) {
+            world.run(host);
+        }
+        world.time() < SECOND * 80
+    }));
+}
+
 /// Only the first waiter asks the nodes. When it gives up, the others have no time left for a round.
 #[test]
 fn all_waiters_of_a_client_report_the_holder() {
