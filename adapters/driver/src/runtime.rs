@@ -55,8 +55,8 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     /// The task yields often enough by itself. A runtime with a budget for each poll, such as tokio, may exempt it.
     fn spawn(&self, task: Task);
 
-    /// A timer that is due at `at`. When it fires, each [`Stream`] must be able to read what has arrived before `at`. Otherwise
-    /// the client may take a healthy node for silent, for example after its process was paused.
+    /// A timer that is due at `at`. In the client's task, it should fire only after the runtime has polled its sockets.
+    /// Otherwise the client may take a healthy node for silent, for example after its process was paused.
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>>;
 
     /// Whether the client may start a thread that ends its short pauses on time. That helps if timers fire a millisecond late, as

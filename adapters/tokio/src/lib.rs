@@ -87,7 +87,7 @@ impl Runtime for TokioRuntime {
 
     fn spawn(&self, task: Task) {
         // the task yields by itself; with tokio's budget, a socket with more data would report "not ready"
-        self.handle.spawn(unconstrained(task));
+        self.handle.spawn(IN_CLIENT.scope((), unconstrained(task)));
     }
 
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
@@ -116,11 +116,12 @@ impl Runtime for TokioRuntime {
     }
 }
 
-/// A timer. tokio's timers fire up to a millisecond late, so this one checks the time itself. If it is due, it lets the
-/// runtime poll its sockets once before it fires.
+tokio::task_local!(static IN_CLIENT: ());
+
+/// A timer that checks the time itself, because tokio's fire late. In the client's task, it first lets tokio poll the sockets.
 struct TokioTimer {
     sleep: Pin<Box<Sleep>>,
-    /// `yield_now` is ready at its second poll, which may come too early. In this set, it is polled again only after tokio wakes it.
+    /// `yield_now` is ready at its second poll. `FuturesUnordered` polls it again only after tokio has woken it.
     looking: Option<FuturesUnordered<Task>>,
     runtime: TokioRuntime,
 }
@@ -130,8 +131,8 @@ impl Future for TokioTimer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
-            // a task of another runtime may block, and then tokio would never wake it
-            if Handle::try_current().is_ok_and(|it| it.id() == self.runtime.handle.id()) {
+            // other callers may block or leave `block_on`, and then tokio would never wake them
+            if IN_CLIENT.try_with(|()| ()).is_ok() {
                 let start = || [Box::pin(yield_now()) as Task].into_iter().collect();
                 ready!(self.looking.get_or_insert_with(start).poll_next_unpin(cx));
             }

@@ -87,6 +87,21 @@ fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
     assert_eq!(was_read.recv_timeout(Duration::from_secs(10)), Ok(true));
 }
 
+/// At the end of `block_on`, tokio forgets that its future has yielded.
+#[test]
+fn a_timer_survives_the_end_of_block_on() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let tokio = builder.enable_all().build().unwrap();
+    let runtime = TokioRuntime::with_handle(tokio.handle().clone());
+    let mut timer = runtime.timer(runtime.now());
+    let mut is_ready = || {
+        tokio.block_on(poll_fn(|cx| {
+            Poll::Ready(timer.as_mut().poll(cx).is_ready())
+        }))
+    };
+    assert!(is_ready() || is_ready());
+}
+
 /// With equal numbers, all clients would pause equally long, and split their votes again.
 #[test]
 fn runtimes_differ_in_their_random_numbers() {
