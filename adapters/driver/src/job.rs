@@ -205,7 +205,8 @@ impl Job {
     /// # Errors
     /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
     /// the lock was lost before the work was done. [`AcquireError::MayBeDone`] if another host may have done the job, and this
-    /// host could not check that before the mark expired. That error comes even while the nodes are still unreachable.
+    /// host could not check that before the mark expired. A host that has seen no holder does not wait for the end of an
+    /// outage to say that.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -275,7 +276,6 @@ impl Job {
             began,
             doubt: self.first_doubt(&tried, began),
             has_seen_holder: false,
-            sees_holder: false,
         };
         let mut limit = patience;
         loop {
@@ -287,11 +287,12 @@ impl Job {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
             let is_contended = matches!(refused, AcquireError::Contended { .. });
+            host.has_seen_holder |= is_contended;
             let is_running = match self.replication() {
                 // The key may belong to a round that waits for a missing replica. So it counts as a holder only at the end of
                 // `patience`.
                 Some(_) => is_contended && host.waited() >= patience,
-                None => is_contended || host.has_seen_holder,
+                None => host.has_seen_holder,
             };
             if is_running {
                 limit = patience.max(self.while_running);
@@ -512,8 +513,6 @@ struct WaitingHost<'a> {
     began: Instant,
     doubt: Option<Doubt>,
     has_seen_holder: bool,
-    /// Whether the last look has shown a holder.
-    sees_holder: bool,
 }
 
 impl WaitingHost<'_> {
@@ -527,10 +526,10 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Whether this host must not run the job, and can no longer learn its result. A mark that it finds later may be that of
-    /// another run.
+    /// Whether this host must not run the job, and knows of no run whose end it could wait for. A mark that it finds later may
+    /// be that of the next run.
     fn waits_in_vain(&self) -> bool {
-        self.may_have_missed_mark() && !self.sees_holder && self.waited() >= self.job.done_for
+        self.may_have_missed_mark() && !self.has_seen_holder && self.waited() >= self.job.done_for
     }
 
     fn on_grant(self, guard: Guard) -> Result<JobTurn, AcquireError> {
@@ -572,7 +571,7 @@ impl WaitingHost<'_> {
         }
     }
 
-    /// How long the marks of the job still keep every host from getting its lock. Also notes what the nodes have shown.
+    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt` and `has_seen_holder`.
     ///
     /// # Errors
     /// Too many nodes refuse permanently to show the mark.
@@ -583,11 +582,9 @@ impl WaitingHost<'_> {
             let nodes = client.nodes().into_iter();
             let unusable = nodes.filter_map(|it| Some((it.name, it.problem?)));
             self.note_outage(unusable.collect());
-            self.sees_holder = false;
             return Ok(None);
         };
-        self.sees_holder = matches!(status.holder, Holder::Held { .. });
-        self.has_seen_holder |= self.sees_holder;
+        self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
         let blocking = job.blocking(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();

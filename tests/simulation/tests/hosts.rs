@@ -1770,7 +1770,9 @@ fn a_host_in_doubt_waits_for_a_holder_that_it_sees() {
         world.sleep(SECOND).await;
         let mut turn = pin!(second.acquire_within(Duration::MAX));
         assert!(within(&world, SECOND, &mut turn).await.is_none());
-        world.sleep(SECOND * 4).await;
+        world.sleep(SECOND * 10).await;
+        // this look fails
+        world.freeze(0, SECOND * 2);
         turn.await
     });
     assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
