@@ -457,8 +457,18 @@ impl Context {
         self.settle_release(id);
     }
 
+    /// Handles the releases whose timers are due.
+    pub(crate) fn time_out_releases(&mut self) {
+        while let Some(id) = self.releases.pop_due(self.now) {
+            if let Some(release) = self.releases.get_mut(id) {
+                release.on_timeout(self.now);
+            }
+            self.resume_release(id);
+        }
+    }
+
     /// Sends a release again if its pause is over, and then [settles](Self::settle_release) it.
-    pub(crate) fn resume_release(&mut self, id: Id) {
+    fn resume_release(&mut self, id: Id) {
         let release = self.releases.get_mut(id);
         if release.is_some_and(|release| release.end_pause(self.now)) {
             self.retarget_release(id);
@@ -502,7 +512,7 @@ impl Context {
             if let Some(release) = self.releases.get_mut(id)
                 && let Some(report_to) = &mut release.report_to
             {
-                report_to.report_by = self.now;
+                report_to.is_due = true;
                 self.settle_release(id);
             }
         }

@@ -95,6 +95,8 @@ pub(crate) struct ReportTo {
     pub(crate) had_lost: bool,
     /// When the release is reported, even if answers are missing.
     pub(crate) report_by: Instant,
+    /// Whether a timeout has come at `report_by` or later. Before that, the replies of other nodes may still lie unread.
+    pub(crate) is_due: bool,
 }
 
 impl PendingRelease {
@@ -373,6 +375,13 @@ impl PendingRelease {
         follows
     }
 
+    /// Makes the report due, if its time has come.
+    pub(crate) fn on_timeout(&mut self, now: Instant) {
+        if let Some(report_to) = &mut self.report_to {
+            report_to.is_due |= report_to.report_by <= now;
+        }
+    }
+
     /// Ends the pause after an error, if its time is over. Returns true if the release must be sent again.
     pub(crate) fn end_pause(&mut self, now: Instant) -> bool {
         let is_due = self.retry_at <= now;
@@ -449,6 +458,11 @@ impl PendingRelease {
         waiter.is_some_and(|waiter| waiter.name() == self.owner)
     }
 
+    /// Whether the release leaves the mark of a job.
+    fn is_mark(&self) -> bool {
+        self.next_owner.as_deref().is_some_and(NextOwner::is_mark)
+    }
+
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) fn retarget(&mut self, nodes: NodeSet) {
         let is_lost = self.had_key().len() < self.targets.len();
@@ -458,8 +472,7 @@ impl PendingRelease {
         }
         self.targets = nodes;
         // other clients run a job again if its mark is late
-        let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
-        if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
+        if self.report_to.is_none() && !self.is_mark() && !self.retrying.is_empty() {
             // the pause goes on: if nodes disagree, each new map moves the release again
             (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
         } else {
@@ -535,7 +548,9 @@ impl PendingRelease {
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
-        let is_waiting = !self.outstanding().is_empty() && now < report_to.report_by;
+        // a mark does not wait for the timeout, because a late answer may show the mark of a second run
+        let is_due = report_to.is_due || self.is_mark() && report_to.report_by <= now;
+        let is_waiting = !self.outstanding().is_empty() && !is_due;
         if is_waiting && self.report(NodeSet::EMPTY).unknown.len() >= self.needed {
             // a quorum may still have our key
             return None;
@@ -574,11 +589,11 @@ impl PendingRelease {
     }
 
     /// When the release has to act if no answer comes: to report, to repeat, or to give up. The result is in the past only if the
-    /// release must be sent again.
+    /// release must be reported or sent again.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let report_by = self.report_to.map_or(Instant::NEVER, |to| to.report_by);
-        let unless_past = |at| if at > now { at } else { Instant::NEVER };
-        let next = unless_past(report_by).min(unless_past(self.keys_end + GIVE_UP_AFTER));
+        let gives_up_at = Some(self.keys_end + GIVE_UP_AFTER).filter(|at| *at > now);
+        let next = gives_up_at.map_or(report_by, |at| at.min(report_by));
         if self.retrying.is_empty() {
             next
         } else {
@@ -617,6 +632,7 @@ mod tests {
             user_data: 7,
             had_lost,
             report_by: report_by(),
+            is_due: false,
         });
         release
     }
@@ -637,6 +653,7 @@ mod tests {
     fn verdict(answers: &str, now: Instant) -> Option<Verdict<Instant>> {
         let mut release = release(answers.len(), false);
         answer(&mut release, answers);
+        release.on_timeout(now);
         release.verdict(now).map(|released| released.verdict)
     }
 

@@ -477,10 +477,13 @@ impl Locks {
         }
         self.inspections.on_timeout(&mut self.cx);
         self.queues.on_timeout(&self.table, &mut self.cx);
-        while let Some(id) = self.cx.releases.pop_due(now) {
-            self.cx.resume_release(id);
+        self.cx.time_out_releases();
+        match self.closing {
+            Closing::Until(deadline) if deadline <= now => self.close_now(),
+            Closing::Done | Closing::No | Closing::Sending(_) | Closing::Until(_) => {
+                self.try_close();
+            }
         }
-        self.try_close();
     }
 
     /// Handles only the held locks that are due at `now`.
@@ -733,16 +736,17 @@ impl Locks {
         }
     }
 
-    /// Closes the client when all releases are complete or the deadline has passed, and reports that.
+    /// Closes a closing client if all releases are complete. Only a timeout applies the deadline: before that, replies may
+    /// still lie unread.
     pub(crate) fn try_close(&mut self) {
-        let deadline = match self.closing {
-            Closing::Done | Closing::No => return,
-            Closing::Sending(_) => Instant::NEVER,
-            Closing::Until(deadline) => deadline,
-        };
-        if self.cx.releases.len() > 0 && self.cx.now < deadline {
-            return;
+        let is_closing = matches!(self.closing, Closing::Sending(_) | Closing::Until(_));
+        if is_closing && self.cx.releases.len() == 0 {
+            self.close_now();
         }
+    }
+
+    /// Reports the pending releases as they are, and then that the client is closed.
+    fn close_now(&mut self) {
         self.closing = Closing::Done;
         let unconfirmed = self.cx.releases.values().map(PendingRelease::outstanding);
         let given_up = self.cx.nodes.unconfirmed(self.cx.now);

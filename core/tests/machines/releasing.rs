@@ -54,6 +54,45 @@ fn a_release_whose_reply_was_lost_is_repeated_and_may_find_no_key_or_the_next_ho
     }
 }
 
+/// The process was paused, and all replies have arrived meanwhile. The caller passes them in before it handles timeouts.
+#[test]
+fn the_first_reply_after_a_pause_does_not_end_a_release() {
+    for (said, verdict) in [
+        (Said::Done, Verdict::Verified),
+        (Said::Missing, Verdict::ExpiredEarlier),
+    ] {
+        let mut world = World::new(3);
+        let lock = world.hold();
+        world.set.release(world.now, lock).unwrap();
+        world.set.close(world.now, at(500));
+        let release = world.command(Operation::Release);
+        world.no_event();
+        world.now = at(2_500);
+        for index in 0..3 {
+            world.answer(index, &release, said.clone());
+        }
+        assert_eq!(released(world.event()).verdict, verdict);
+        let Event::Closed(closed) = world.event() else {
+            panic!()
+        };
+        assert_eq!(closed.unconfirmed, nodes(&[]));
+    }
+}
+
+/// After the end of the lease, another client may have run the job again. Its mark looks like ours.
+#[test]
+fn replies_after_a_pause_do_not_verify_a_mark() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let mark = world.finish(lock);
+    world.now = at(20_000);
+    for index in 0..3 {
+        world.answer(index, &mark, both(Said::Done, Said::Done));
+    }
+    let verdict = released(world.event()).verdict;
+    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
+}
+
 #[test]
 fn a_release_without_replies_is_unverified_at_the_end_of_the_lease() {
     let mut world = World::new(3);
