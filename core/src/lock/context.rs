@@ -512,7 +512,7 @@ impl Context {
             if let Some(release) = self.releases.get_mut(id)
                 && let Some(report_to) = &mut release.report_to
             {
-                report_to.is_due = true;
+                report_to.waits_until = self.now;
                 self.settle_release(id);
             }
         }

@@ -385,7 +385,7 @@ impl Lease {
             user_data: self.user_data,
             had_lost: !self.is_held,
             report_by,
-            is_due: false,
+            waits_until: Instant::NEVER,
         });
         release.queue = self.upkeep.places.map(|places| Box::new(places.queue));
         if let Some(until) = done_until {

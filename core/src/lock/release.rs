@@ -93,10 +93,11 @@ pub(crate) struct ReportTo {
     pub(crate) user_data: u64,
     /// The lock was lost before the release.
     pub(crate) had_lost: bool,
-    /// When the release is reported, even if answers are missing.
+    /// A timeout at this time or later reports the release, even if answers are missing.
     pub(crate) report_by: Instant,
-    /// Whether a timeout has come at `report_by` or later. Before that, the replies of other nodes may still lie unread.
-    pub(crate) is_due: bool,
+    /// From this time on, the release waits for no further answer. Usually only the timeout sets it: after a pause of the
+    /// process, the first answer comes late, and the others still lie unread.
+    pub(crate) waits_until: Instant,
 }
 
 impl PendingRelease {
@@ -151,8 +152,9 @@ impl PendingRelease {
             // Without the mark, another client runs the job again, and the caller may exit after the report. So wait as long as
             // our key keeps other clients away. Do not wait longer: a later answer may show the mark of a second run, which looks
             // like ours.
-            let latest = mark.until.min(now + MARK_TIMEOUT);
-            report_to.report_by = report_to.report_by.max(latest).min(valid_until);
+            let latest = |until: Instant| report_to.report_by.max(until).min(valid_until);
+            let report_by = latest(mark.until.min(now + MARK_TIMEOUT));
+            (report_to.report_by, report_to.waits_until) = (report_by, latest(mark.until));
         }
         self.next_owner = Some(Box::new(mark));
     }
@@ -375,10 +377,10 @@ impl PendingRelease {
         follows
     }
 
-    /// Makes the report due, if its time has come.
+    /// Ends the wait for answers, if the report is due.
     pub(crate) fn on_timeout(&mut self, now: Instant) {
-        if let Some(report_to) = &mut self.report_to {
-            report_to.is_due |= report_to.report_by <= now;
+        if let Some(report_to) = self.report_to.as_mut().filter(|it| it.report_by <= now) {
+            report_to.waits_until = now;
         }
     }
 
@@ -458,11 +460,6 @@ impl PendingRelease {
         waiter.is_some_and(|waiter| waiter.name() == self.owner)
     }
 
-    /// Whether the release leaves the mark of a job.
-    fn is_mark(&self) -> bool {
-        self.next_owner.as_deref().is_some_and(NextOwner::is_mark)
-    }
-
     /// Moves the release to these nodes, which now have the key. Call this only if no node still owes an answer.
     pub(crate) fn retarget(&mut self, nodes: NodeSet) {
         let is_lost = self.had_key().len() < self.targets.len();
@@ -472,7 +469,8 @@ impl PendingRelease {
         }
         self.targets = nodes;
         // other clients run a job again if its mark is late
-        if self.report_to.is_none() && !self.is_mark() && !self.retrying.is_empty() {
+        let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
+        if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
             // the pause goes on: if nodes disagree, each new map moves the release again
             (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
         } else {
@@ -548,9 +546,7 @@ impl PendingRelease {
     /// The report, as soon as further answers can't change the verdict, or when it is due.
     fn verdict(&self, now: Instant) -> Option<Released> {
         let report_to = self.report_to?;
-        // a mark does not wait for the timeout, because a late answer may show the mark of a second run
-        let is_due = report_to.is_due || self.is_mark() && report_to.report_by <= now;
-        let is_waiting = !self.outstanding().is_empty() && !is_due;
+        let is_waiting = !self.outstanding().is_empty() && now < report_to.waits_until;
         if is_waiting && self.report(NodeSet::EMPTY).unknown.len() >= self.needed {
             // a quorum may still have our key
             return None;
@@ -632,7 +628,7 @@ mod tests {
             user_data: 7,
             had_lost,
             report_by: report_by(),
-            is_due: false,
+            waits_until: Instant::NEVER,
         });
         release
     }

@@ -81,16 +81,23 @@ fn the_first_reply_after_a_pause_does_not_end_a_release() {
 
 /// After the end of the lease, another client may have run the job again. Its mark looks like ours.
 #[test]
-fn replies_after_a_pause_do_not_verify_a_mark() {
-    let mut world = World::new(3);
-    let lock = world.hold();
-    let mark = world.finish(lock);
-    world.now = at(20_000);
-    for index in 0..3 {
-        world.answer(index, &mark, both(Said::Done, Said::Done));
+fn replies_after_a_pause_verify_a_mark_only_during_the_lease() {
+    for (pause, is_verified) in [(12_000, true), (31_000, false)] {
+        let mut world = World::new(3);
+        let lock = world.hold();
+        let lease = Ttl::new(millis(30_000)).unwrap();
+        world.set.extend(world.now, lock, lease).unwrap();
+        let extend = world.command(Operation::Extend);
+        (0..3).for_each(|index| world.answer(index, &extend, Said::Done));
+        run_to(&mut world, 1);
+        let mark = world.finish(lock);
+        world.now = at(pause);
+        for index in 0..3 {
+            world.answer(index, &mark, both(Said::Done, Said::Done));
+        }
+        let verdict = released(world.event()).verdict;
+        assert_eq!(verdict == Verdict::Verified, is_verified, "{verdict:?}");
     }
-    let verdict = released(world.event()).verdict;
-    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
 }
 
 #[test]
