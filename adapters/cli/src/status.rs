@@ -289,8 +289,8 @@ fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
     }
 }
 
-/// A node that refuses to read the key would also refuse to lock it, so it does not vote. Nor does a node of a cluster whose
-/// redirect leads to no primary of the key. A key of another type is no fault of the node.
+/// A node that refuses to read the key would also refuse to lock it, so it does not vote. A cluster node does not vote either
+/// if its redirect does not lead to the primary of the key. A key of another type is no fault of the node.
 fn note_refused_reads(nodes: &mut [NodeStatus], status: &LockStatus) {
     for (name, stored) in &status.nodes {
         let problem = match stored {

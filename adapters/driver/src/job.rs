@@ -205,8 +205,8 @@ impl Job {
     /// # Errors
     /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
     /// the lock was lost before the work was done. [`AcquireError::MayBeDone`] if another host may have done the job, and this
-    /// host could not check that before the mark expired. A host that has seen no holder does not wait for the end of an
-    /// outage to say that.
+    /// host could not check that before the mark expired. If this host has seen no holder, it returns that error without
+    /// waiting for the end of the outage.
     pub async fn run<T, E>(
         self,
         work: impl Future<Output = Result<T, E>>,
@@ -526,8 +526,8 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Whether this host must not run the job, and knows of no run whose end it could wait for. A mark that it finds later may
-    /// be that of the next run.
+    /// Whether further waiting is useless: this host must not run the job, and has seen no holder. It has also waited as long as a
+    /// mark lasts, so a later mark may belong to the next run.
     fn waits_in_vain(&self) -> bool {
         self.may_have_missed_mark() && !self.has_seen_holder && self.waited() >= self.job.done_for
     }

@@ -19,7 +19,7 @@ pub struct ServerConfig {
     /// Commands that the node refuses with `NOPERM`, also in scripts. Write them in lower case, as in an ACL: `subscribe`,
     /// `client|kill`. This is for tests, because managed services forbid some commands.
     ///
-    /// Test a real ACL on a real server, because this node differs from one:
+    /// Test your ACL on a real server. This node differs in three ways:
     /// * Its scripts never call `info`, `mget`, `pubsub`, `setrange`, `time`, `zcard` or `zremrangebyscore`. They call `get` and
     ///   `pttl` more often than the Lua scripts, and `pexpire` less often.
     /// * It can refuse `auth`, `hello` and `quit`, as a proxy may. A real ACL always allows them.

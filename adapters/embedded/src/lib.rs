@@ -31,7 +31,8 @@
 //!   so `quorlock list` does not work.
 //! * A key is a string or a sorted set. To test a lock whose key has a wrong type, create the key with `ZADD`.
 //! * `ZADD` has no `NX`, `LT` or `INCR`, and its scores are integers without leading zeros.
-//! * Scripts call fewer commands, so they still work if `TIME` and some others are [forbidden](ServerConfig::forbidden).
+//! * Scripts call fewer commands than the Lua scripts. So they still work if, for example, `TIME` is
+//!   [forbidden](ServerConfig::forbidden).
 //! * `WAIT` waits only for the writes of its own connection, as in later versions. Redis 7.0 also waits for those of others.
 //! * A message to the connection that publishes it comes after the reply to `PUBLISH`, as from later versions. Redis 7.0 sends it
 //!   before.

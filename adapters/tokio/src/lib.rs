@@ -131,7 +131,7 @@ impl Future for TokioTimer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
-            // other callers may block or leave `block_on`, and then tokio would never wake them
+            // only the client's task yields: another one may block or leave `block_on`, and then tokio would never wake it
             if IN_CLIENT.try_with(|()| ()).is_ok() {
                 let start = || [Box::pin(yield_now()) as Task].into_iter().collect();
                 ready!(self.looking.get_or_insert_with(start).poll_next_unpin(cx));

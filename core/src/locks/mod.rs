@@ -736,8 +736,8 @@ impl Locks {
         }
     }
 
-    /// Closes a closing client if all releases are complete. Only a timeout applies the deadline: before that, replies may
-    /// still lie unread.
+    /// Completes `close` if no release is pending. Only `handle_timeout` applies the deadline, because other calls may come while
+    /// replies lie unread.
     pub(crate) fn try_close(&mut self) {
         let is_closing = matches!(self.closing, Closing::Sending(_) | Closing::Until(_));
         if is_closing && self.cx.releases.len() == 0 {

@@ -1742,7 +1742,7 @@ fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
-/// If it waited for the end of the outage, it would take the mark of a later run for its own.
+/// If the host waited for the end of the outage, it would take the mark of a later run for its own.
 #[test]
 fn a_host_skips_its_run_without_waiting_for_the_end_of_the_outage() {
     for outage in [Hosts::freeze, Hosts::refuse] {

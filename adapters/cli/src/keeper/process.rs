@@ -385,8 +385,8 @@ impl Supervision {
         self.continue_all();
     }
 
-    /// While the keeper ends the command, it leaves an interactive shell stopped. That shell would take the terminal away from
-    /// the user's shell, which then exits.
+    /// Sends `SIGCONT` to all processes. While the keeper ends the command, it skips interactive shells. If such a shell continued,
+    /// it would take the terminal, and the user's shell would exit.
     fn continue_all(&self) {
         let shells = self.ending.map(|_| self.tree.interactive_shells());
         self.tree

@@ -422,7 +422,7 @@ fn a_job_that_is_suspended_for_too_long_is_ended_before_the_lease() {
     });
 }
 
-/// If it ran again, it would take the terminal from the outer shell. That shell exits when it can't read from the terminal.
+/// If the inner shell ran again, it would take the terminal. The outer shell exits when it can't read from the terminal.
 #[test]
 fn a_suspended_interactive_shell_is_killed_without_running_again() {
     let _turn = turn::take();
