@@ -1,5 +1,6 @@
 //! Catches signals, and decides whether they end the process.
 
+use core::fmt::Display;
 use core::sync::atomic::{AtomicBool, Ordering};
 use std::fs;
 use std::io;
@@ -7,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, LazyLock};
 
 use nix::sys::signal::{SIGCHLD, SigSet, SigmaskHow, Signal as Named};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use signal_hook::flag::register_conditional_shutdown;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
@@ -72,9 +73,19 @@ impl Signals {
     }
 }
 
-/// The text of /proc/self/status; empty without /proc. It has the name of the program, which need not be UTF-8.
+/// The text of /proc/self/status; empty without /proc.
 pub(crate) fn own_status() -> String {
-    let status = fs::read("/proc/self/status").unwrap_or_default();
+    status_of("self")
+}
+
+/// Whether a process ignores a signal. False without /proc, or if the process is gone.
+pub(crate) fn ignores(pid: Pid, signal: Signal) -> bool {
+    ignored_in(&status_of(pid), signal.as_raw())
+}
+
+/// The status file of a process in /proc. It has the name of the program, which need not be UTF-8.
+fn status_of(process: impl Display) -> String {
+    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
     String::from_utf8_lossy(&status).into_owned()
 }
 

@@ -20,6 +20,7 @@ use rustix::process::{
 
 use super::link::{Assignment, helper, receive_stdin, send_stdin};
 use crate::exit::Exit;
+use crate::signals::ignores;
 
 /// The first argument of a starter. The others are the command.
 pub(super) const STARTER: &str = "__starter";
@@ -153,7 +154,7 @@ impl ProcessTree {
     /// The processes that behave like an interactive shell: they have left the terminal's job, and ignore `SIGTERM`.
     pub(super) fn interactive_shells(&self) -> Vec<Pid> {
         let mut found = self.terminal_job.map_or_else(Vec::new, |_| descendants());
-        found.retain(|pid| group_of(*pid) != self.terminal_job && ignores_term(*pid));
+        found.retain(|pid| group_of(*pid) != self.terminal_job && ignores(*pid, Signal::TERM));
         found
     }
 
@@ -425,12 +426,6 @@ fn group_of_parent() -> Option<Pid> {
 /// Whether a signal has stopped a process. `None` without /proc, or if the process is gone.
 pub(super) fn is_stopped(pid: Pid) -> Option<bool> {
     Some(stat(pid)?.starts_with('T'))
-}
-
-/// Whether a process ignores `SIGTERM`. False without /proc, or if the process is gone.
-fn ignores_term(pid: Pid) -> bool {
-    let ignored = field::<u64>(pid, 33).unwrap_or(0);
-    (ignored >> (Signal::TERM.as_raw() - 1)) & 1 == 1
 }
 
 /// How many threads a process has.
