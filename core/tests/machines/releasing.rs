@@ -68,9 +68,7 @@ fn the_first_reply_after_a_pause_does_not_end_a_release() {
         let release = world.command(Operation::Release);
         world.no_event();
         world.now = at(2_500);
-        for index in 0..3 {
-            world.answer(index, &release, said.clone());
-        }
+        world.answer_all(&release, &said);
         assert_eq!(released(world.event()).verdict, verdict);
         let Event::Closed(closed) = world.event() else {
             panic!()
@@ -88,13 +86,11 @@ fn replies_after_a_pause_verify_a_mark_only_during_the_lease() {
         let lease = Ttl::new(millis(30_000)).unwrap();
         world.set.extend(world.now, lock, lease).unwrap();
         let extend = world.command(Operation::Extend);
-        (0..3).for_each(|index| world.answer(index, &extend, Said::Done));
+        world.answer_all(&extend, &Said::Done);
         run_to(&mut world, 1);
         let mark = world.finish(lock);
         world.now = at(pause);
-        for index in 0..3 {
-            world.answer(index, &mark, both(Said::Done, Said::Done));
-        }
+        world.answer_all(&mark, &both(Said::Done, Said::Done));
         let verdict = released(world.event()).verdict;
         assert_eq!(verdict == Verdict::Verified, is_verified, "{verdict:?}");
     }

@@ -33,7 +33,7 @@ use crate::repository::target;
 use crate::skew::Skew;
 use crate::turn::restart_check;
 
-pub use groups::{Cluster, Fleet, PRIMARIES, Sentinels, home_of, slot_of};
+pub use groups::{Cluster, Fleet, PRIMARIES, Sentinels, home_of, node_id, slot_of};
 pub use makes::{Make, Protocol, run_on};
 pub use options::Options;
 

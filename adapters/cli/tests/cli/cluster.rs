@@ -6,7 +6,7 @@ use std::{slice, thread};
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, slot_of};
+use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, node_id, slot_of};
 use quorlock_tests::{ports, turn};
 
 use crate::support::{outcome, quorlock_on, wait_until};
@@ -332,10 +332,7 @@ fn status_follows_a_key_to_a_new_primary() {
     let old = &cluster[home_of(slot)];
     let [mut from, mut to] = [old, &new].map(Connection::to);
     to.order(&["CLUSTER", "MEET", "127.0.0.1", &old.port().to_string()]);
-    let [old_id, new_id] = [&mut from, &mut to].map(|it| {
-        let id = it.call(&["CLUSTER", "MYID"]);
-        id.value().as_str().unwrap().to_owned()
-    });
+    let [old_id, new_id] = [old, &new].map(node_id);
     wait_until("the new node to join", || {
         let has = |node: &mut Connection, command, text: &str| {
             let answer = node.call(&["CLUSTER", command]);
@@ -358,9 +355,8 @@ fn status_and_unlock_fail_if_no_node_serves_the_key() {
     let cluster = Cluster::start(&Options::new());
     let slot = slot_of(&cluster[0], "job");
     let (from, to) = (home_of(slot), (home_of(slot) + 1) % PRIMARIES);
-    let id = Connection::to(&cluster[to]).call(&["CLUSTER", "MYID"]);
-    let (slot, id) = (slot.to_string(), id.value().as_str().unwrap());
-    Connection::to(&cluster[from]).order(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", id]);
+    let (slot, id) = (slot.to_string(), node_id(&cluster[to]));
+    Connection::to(&cluster[from]).order(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id]);
     let seeds = [cluster[0].url()];
     for command in ["status", "unlock"] {
         let asked = outcome(quorlock_on(command, &seeds, &["--cluster", "job"]));

@@ -433,7 +433,7 @@ fn a_suspended_interactive_shell_is_killed_without_running_again() {
     wait_for_death(shell.marks().pid("quorlock"));
     let screen = shell.screen();
     assert!(!shell.marks().path("late").exists(), "{screen}");
-    // the outer shell may have been waiting for the first line all the time
+    // a read that began earlier still gets the first line, so only the second one shows that the shell has its terminal
     shell.press("true\ntouch alive\n");
     shell.marks().wait_for("alive");
 }

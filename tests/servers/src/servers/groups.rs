@@ -263,7 +263,9 @@ pub fn home_of(slot: u16) -> usize {
     (0..PRIMARIES).rfind(deals).unwrap_or_default()
 }
 
-fn node_id(server: &Server) -> String {
+/// The id of a server in its cluster.
+#[must_use]
+pub fn node_id(server: &Server) -> String {
     text(server, "MYID")
 }
 
