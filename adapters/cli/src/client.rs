@@ -133,9 +133,6 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Starts the clients of a `quorlock run`, and reports changes of their nodes.
-    ///
-    /// # Errors
-    /// See [`builder`] and [`start`].
     pub(crate) fn start(
         args: &RunArgs,
         secrets: &Secrets,
@@ -314,9 +311,6 @@ impl AdminConnection {
     }
 
     /// Sends several commands at once, and waits for all replies.
-    ///
-    /// # Errors
-    /// See [`call`](Self::call).
     pub(crate) async fn call_all<R>(
         &mut self,
         commands: &[Vec<&[u8]>],

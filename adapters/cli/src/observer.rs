@@ -101,9 +101,6 @@ impl Holding {
 
 impl Observer {
     /// Starts a client. With [`Fencing::On`], it uses only the nodes where this user may raise the token counters.
-    ///
-    /// # Errors
-    /// See [`builder`] and [`start`].
     pub(crate) fn start(
         args: &AskArgs,
         secrets: &Secrets,

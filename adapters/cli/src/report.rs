@@ -124,7 +124,7 @@ pub(crate) fn acquired(part: &Guard, whole: &MultiGuard, until: u64, embedded: b
     // the nodes that had granted when the quorum was complete
     let granted: Vec<&str> = grant.nodes.iter().collect();
     // in a cluster, only one of the nodes votes on a key
-    let nodes = client.voters(part.key()).map_or(1, |it| it.iter().count());
+    let nodes = client.voters(part.key()).map_or(1, |it| it.len());
     let mut text = format!(
         "acquired {keys} in {waited:.1?}, {} of {nodes} votes in round {} ({}), valid until {}",
         granted.len(),
@@ -464,9 +464,6 @@ fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
 }
 
 /// Prints the lines of a command to stdout. Returns its exit status.
-///
-/// # Errors
-/// See [`written`].
 pub(crate) fn answer((lines, exit): (Vec<Line>, Exit), as_json: bool) -> Result<Exit, Failed> {
     let mut out = io::stdout().lock();
     let printed = lines.iter().try_for_each(|line| {

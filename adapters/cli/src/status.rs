@@ -170,7 +170,7 @@ async fn take_away(
         complain("the lock was free already");
     }
     let is_new_holder = |stored: &StoredLock| match &status.holder {
-        Holder::Done(_) => stored.owner.as_deref() == Some(&Owner::DONE.text()),
+        Holder::Done(_) => stored.is_mark(),
         Holder::Held { owner, .. } => stored.owner.as_ref() == Some(owner),
         Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
     };

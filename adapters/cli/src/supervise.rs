@@ -57,8 +57,6 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// # Errors
-    /// See [`Keeper::start`].
     pub(crate) fn start(signals: Signals) -> io::Result<Self> {
         let inbox = signals.inbox().try_clone()?;
         inbox.set_nonblocking(true)?;
