@@ -110,6 +110,8 @@ enum SocketState {
 pub(crate) struct TransportEvents {
     pub(crate) timeout_reason: Option<String>,
     pub(crate) credentials: Option<Credentials>,
+    /// The server that the sentinels have named. The name of the node has only the address of a sentinel.
+    pub(crate) primary: Option<String>,
     pub(crate) connected: bool,
     pub(crate) probed: bool,
     pub(crate) failed: Option<String>,
@@ -258,6 +260,7 @@ impl Transport {
                     if let Some(login) = login {
                         self.log_in(login);
                     }
+                    self.news.primary = moved.as_ref().map(|(at, _)| format!("primary {at}"));
                     self.moved = moved;
                     self.looked = false;
                     self.news.connected = true;
@@ -390,11 +393,7 @@ impl Transport {
     }
 
     fn fail(&mut self, error: &io::Error) {
-        self.news.failed = Some(match &self.moved {
-            // the name of the node has only the address of a sentinel
-            Some((primary, _)) => format!("primary {primary}: {error}"),
-            None => error.to_string(),
-        });
+        self.news.failed = Some(error.to_string());
         self.close_sockets();
     }
 

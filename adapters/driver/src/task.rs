@@ -421,6 +421,9 @@ fn pass_news(core: &mut CoreClient, now: Instant, connection: &mut Transport) {
     if let Some(credentials) = news.credentials {
         core.set_credentials(now, conn.node(), credentials);
     }
+    if let Some(primary) = news.primary {
+        core.set_server_name(conn, &primary);
+    }
     if news.connected {
         core.handle_connected(now, conn);
     }

@@ -256,6 +256,14 @@ impl CoreClient {
         }
     }
 
+    /// Names the server of a connection, if the name of the node does not show it: "primary 10.0.0.1:6379", for example. If the
+    /// connection breaks or times out, the reason in events begins with this `name`.
+    pub fn set_server_name(&mut self, conn: Conn, name: &str) {
+        if let Some(link) = self.link(conn).filter(|link| link.has_connection()) {
+            link.server_name = Some(name.into());
+        }
+    }
+
     /// The connection is established.
     pub fn handle_connected(&mut self, now: Instant, conn: Conn) {
         let (now, timing) = (self.locks.advance(now), self.config.timing);
@@ -821,6 +829,11 @@ impl CoreClient {
             && let Problem::Server(error) = &mut problem
         {
             error.tolerate_wrong_password();
+        }
+        if let Some(name) = link.server_name.take()
+            && let Problem::Disconnected(reason) = &mut problem
+        {
+            *reason = alloc::format!("{name}: {reason}").into();
         }
         let permanent = problem.is_permanent();
         let again = link.fail(now, permanent, &self.config.timing, &mut self.random);

@@ -84,6 +84,8 @@ pub(crate) struct Link {
     handshake_probes: u8,
     /// What the adapter has said about a timeout of the present attempt to connect.
     pub(crate) timeout_reason: Option<String>,
+    /// What the adapter calls the server of the present connection, if it has said so.
+    pub(crate) server_name: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
     counted: u8,
     /// How many connections have failed in a row without lasting for a while.
@@ -182,6 +184,7 @@ impl Link {
             connect_ends: Instant::NEVER,
             handshake_probes: 0,
             timeout_reason: None,
+            server_name: None,
             failures: 0,
             ready_since: Instant::NEVER,
         }

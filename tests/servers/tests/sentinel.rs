@@ -556,6 +556,19 @@ fn the_error_names_a_primary_whose_host_is_silent() {
     assert!(error.to_string().contains(&words), "{error}");
 }
 
+/// The system accepts the connection for the frozen server, so it is the core that ends the attempt.
+#[test]
+fn the_error_names_a_primary_that_is_frozen() {
+    let _turn = turn::take();
+    let primary = Server::start(&Options::new());
+    let sentinel = sentinel_of(&primary, 1, &Options::new());
+    primary.pause();
+    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+    let problem = problem_with(&client, "did not answer");
+    let words = format!("primary {}: it did not answer", primary.address());
+    assert!(problem.contains(&words), "{problem}");
+}
+
 mod with_resp3 {
     use super::a_replica_that_accepts_writes_grants_nothing;
 
