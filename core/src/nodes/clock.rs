@@ -62,6 +62,13 @@ impl ServerClock {
         u64::try_from(self.low.saturating_add(ours(now))).unwrap_or(0)
     }
 
+    /// Like [`at_least`](Self::at_least), but at most `lag_us` below the highest time that the clock can show. The bounds are far
+    /// apart if the client was paused before it read the answer.
+    pub(crate) fn estimate(&self, now: Instant, lag_us: u64) -> u64 {
+        let offset = self.low.max(self.high.saturating_sub_unsigned(lag_us));
+        u64::try_from(offset.saturating_add(ours(now))).unwrap_or(0)
+    }
+
     /// How long ago the client last read this clock.
     pub(crate) fn age(&self, now: Instant) -> Duration {
         now.duration_since(self.at)

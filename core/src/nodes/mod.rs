@@ -567,17 +567,24 @@ impl Nodes {
     }
 
     /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks.
-    pub(crate) fn server_us(&self, now: Instant) -> Option<u64> {
-        self.server_us_of(self.eligible, now)
+    pub(crate) fn server_us(&self, config: &Config, now: Instant) -> Option<u64> {
+        self.server_us_of(config, self.eligible, now)
     }
 
-    /// The lower median of the clocks of these nodes, in µs since 1970.
-    pub(crate) fn server_us_of(&self, nodes: NodeSet, now: Instant) -> Option<u64> {
+    /// The lower median of the clocks of these nodes, in µs since 1970. If a reading is inexact, the result may be too high, but
+    /// not much too low. Nodes refuse a token that is far too high, but a node that has lost its counters accepts any low one.
+    pub(crate) fn server_us_of(
+        &self,
+        config: &Config,
+        nodes: NodeSet,
+        now: Instant,
+    ) -> Option<u64> {
+        let lag_us = longest_lead(config.max_ttl);
         let clocks = nodes.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;
         for (time, clock) in room.iter_mut().zip(clocks) {
-            *time = clock.at_least(now);
+            *time = clock.estimate(now, lag_us);
             known += 1;
         }
         let clocks = room.get_mut(..known)?;

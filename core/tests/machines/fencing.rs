@@ -148,6 +148,34 @@ fn one_clock_that_runs_ahead_does_not_set_the_time() {
     }
 }
 
+/// The client was paused for 20 s before it read the time of two nodes. The third node has lost its counters meanwhile, so it
+/// would accept a token from before the pause.
+#[test]
+fn a_clock_that_was_read_late_does_not_lower_the_token() {
+    let mut world = World::unconnected(&Config {
+        max_ttl: Ttl::from_millis(10_000),
+        ..fenced(3)
+    });
+    world.now = at(20_000);
+    for (index, asked_ms) in [0, 0, 20_000].into_iter().enumerate() {
+        let clock = ClockSample {
+            asked: at(asked_ms),
+            heard: world.now,
+            server_us: EPOCH + asked_ms * 1_000,
+        };
+        let facts = ServerInfo {
+            can_kill: true,
+            clock: Some(clock),
+            ..ServerInfo::default()
+        };
+        world.ready_with(index, facts);
+    }
+    world.acquire(Wait::Try);
+    let token = world.command(Operation::Acquire).token.unwrap().get();
+    let behind_ms = (EPOCH + 20_000_000 - token) / 1_000;
+    assert!(behind_ms <= 2_500, "{behind_ms}");
+}
+
 #[test]
 fn a_round_with_a_low_token_is_repeated_at_once_above_the_counters() {
     let mut world = world(&[0, 0, 0]);
