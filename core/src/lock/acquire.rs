@@ -1115,7 +1115,8 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// A node of a cluster has redirected an acquire. `None` if its answer no longer matters, or after too many redirects.
+    /// A node of a cluster has redirected an acquire. `None` if its answer no longer matters, if the time of the round is over, or
+    /// after too many redirects.
     pub(crate) fn redirect_round(
         &mut self,
         cx: &mut Context,
@@ -1127,7 +1128,7 @@ impl Acquisition {
             return None;
         };
         let is_current = self.attempt == attempt && round.group.voters.contains(node);
-        if !is_current || !round.redirects.follow(to.asking) {
+        if !is_current || round.ends <= cx.now || !round.redirects.follow(to.asking) {
             return None;
         }
         if round.asked_twice.contains(node) {

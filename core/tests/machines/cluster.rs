@@ -219,6 +219,18 @@ fn a_node_that_was_not_known_is_connected_and_then_asked() {
     );
 }
 
+/// The client was paused before it read the redirect. No grant could count any more, but its key would block the lock.
+#[test]
+fn a_round_that_is_over_follows_no_redirect() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.now += millis(6_000);
+    world.receive("b", &World::ask("a"));
+    assert!(!world.sent("a").contains("foo"));
+    assert!(matches!(world.events()[..], [Event::AcquireFailed(_)]));
+}
+
 /// The next command only gets a redirect. Without the warning, the user would not learn why locks fail while a slot moves.
 #[test]
 fn a_node_that_refuses_asking_gets_a_warning() {
