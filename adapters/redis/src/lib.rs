@@ -33,6 +33,9 @@
 //!   command. If that command is the release, the client sends it again, and assumes that its first attempt has deleted the key.
 //!   But the key may have been lost seconds earlier, in a restart or a failover. A short [`Timing::ping_after`] makes the client
 //!   notice that sooner.
+//! - **A pause of your process can look like an outage.** If it outlasts the time limit for answers, redis-rs may report a timeout
+//!   before it reads the answer that has arrived. Then a request for a free lock may fail, and a release may stay unverified or
+//!   hide a loss. A longer `set_response_timeout` makes that rarer.
 //! - After a connection has ended unnoticed, the next `try_acquire` fails, although the server may have been back for seconds. With
 //!   `?protocol=resp3` in the URL, redis-rs connects again by itself, which avoids this.
 //! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
