@@ -180,9 +180,9 @@ impl Client {
             state.with_core(|shared, now, _| shared.core.unlock(now, key.clone(), owner))
         };
         // The nodes are read at different times. An owner that can't have had a quorum may be about to get one.
-        let (needed, is_done) = (self.votes_needed(), matches!(found.holder, Holder::Done(_)));
+        let needed = self.votes_needed();
         let may_hold = |status: &LockStatus, it: Owner| status.may_be_held_by(&it.text(), needed);
-        let may_be_new = |it: Owner| !is_done && it != Owner::DONE && !may_hold(found, it);
+        let may_be_new = |it: Owner| it != Owner::DONE && !may_hold(found, it);
         let mut owners = found.owners();
         let mut old = owners.iter().copied().filter(|it| !may_be_new(*it));
         old.try_for_each(remove)?;
@@ -193,7 +193,7 @@ impl Client {
         let (left, has_errors) = (status.owners(), status.nodes.iter().any(|it| it.1.is_err()));
         // a mark that is there now may be that of a later run
         owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
-        if is_done || owners.is_empty() {
+        if owners.is_empty() {
             return Ok(status);
         }
         self.wait_while(IN_TRANSIT, |_| true).await;

@@ -383,6 +383,22 @@ fn unlock_keeps_a_lease_that_blocks_no_client() {
     assert!(keys(&fleet[0]).is_empty());
 }
 
+/// The key on the last node may be the first vote of a client whose other commands arrive after the marks are deleted.
+#[test]
+fn unlock_of_a_mark_keeps_a_lease_that_blocks_no_client() {
+    let fleet = Fleet::start(3);
+    assert!(put_key(&fleet[2]));
+    Connection::to(&fleet[2]).call(&["PEXPIRE", "job", "9000"]);
+    let operator = client(&fleet);
+    let guard = block_on(operator.lock("job").acquire()).unwrap();
+    block_on(guard.finish(Duration::from_mins(1)));
+    let found = block_on(operator.inspect("job")).unwrap();
+    assert!(matches!(found.holder, Holder::Done(_)), "{found:?}");
+    let status = block_on(operator.unlock_owners("job", &found)).unwrap();
+    assert_eq!(status.holder, Holder::Free);
+    assert!(!keys(&fleet[2]).is_empty());
+}
+
 /// The operator can't reach the last node. The test repairs the first one, as the holder does after a renewal.
 #[test]
 fn unlock_deletes_a_key_that_the_holder_has_put_back() {
