@@ -763,8 +763,11 @@ impl Acquisition {
     /// A quorum has granted the lock.
     fn win_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let clock_went_back = cx.clock_went_back.is_some_and(|at| round.started <= at);
+        // After a pause of the client, a node may have accepted an old token only because it has lost its counters since.
+        let token_ends = round.started + cx.config.max_ttl.as_duration() / 2;
+        let is_token_old = round.token.is_some() && token_ends <= cx.now;
         let validity = cx.validity(round.started, self.request.ttl);
-        let Some(validity) = validity.filter(|_| !clock_went_back) else {
+        let Some(validity) = validity.filter(|_| !clock_went_back && !is_token_old) else {
             return self.lose_round(cx, round);
         };
         cx.learn_from(&round);

@@ -176,6 +176,31 @@ fn a_clock_that_was_read_late_does_not_lower_the_token() {
     assert!(behind_ms <= 2_500, "{behind_ms}");
 }
 
+/// The client was paused before it wrote its command. Meanwhile, the node may have lost its counters and ended its quarantine.
+#[test]
+fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
+    let max_ttl = Ttl::from_millis(10_000);
+    for (pause_ms, is_granted) in [(4_999, true), (5_000, false)] {
+        let mut world = World::unconnected(&Config {
+            max_ttl,
+            ..fenced(1)
+        });
+        let facts = ServerInfo {
+            can_kill: true,
+            clock: Some(clock(&world, 0)),
+            ..ServerInfo::default()
+        };
+        world.ready_with(0, facts);
+        let request = AcquireRequest::new("job", max_ttl);
+        world.set.acquire(world.now, request).unwrap();
+        let command = world.command(Operation::Acquire);
+        world.now = at(pause_ms);
+        world.answer(0, &command, Said::Done);
+        let event = world.event();
+        assert_eq!(matches!(event, Event::Acquired(_)), is_granted, "{event:?}");
+    }
+}
+
 #[test]
 fn a_round_with_a_low_token_is_repeated_at_once_above_the_counters() {
     let mut world = world(&[0, 0, 0]);
