@@ -89,6 +89,12 @@ pub(crate) fn longest_lead(max_ttl: Ttl) -> u64 {
     u64::from(max_ttl.as_millis()) * 1_000 / 4
 }
 
+/// How far the client's estimate of a node's clock may be behind that clock, in µs: an eighth of the longest lease. A node that
+/// has lost its counters accepts any low token, so the error must be small compared with its quarantine.
+pub(crate) fn longest_lag(max_ttl: Ttl) -> u64 {
+    longest_lead(max_ttl) / 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

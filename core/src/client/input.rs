@@ -105,12 +105,23 @@ impl CoreClient {
             return;
         };
         let state = NodeState::Ready(link.session.info().clone());
-        self.locks.handle_node(self.locks.cx.now, node, state);
+        let (now, is_new) = (
+            self.locks.cx.now,
+            !self.locks.cx.nodes.connected.contains(node),
+        );
+        self.locks.handle_node(now, node, state);
         if let Some(same @ (Problem::AddressChanged(_) | Problem::SameServer(_))) =
             self.locks.problem(node)
         {
             // the client connects again after a pause: the name may lead to another server by then
             self.cut(node, same);
+        } else if is_new
+            && self.locks.cx.nodes.has_inexact_clock(&self.config, node)
+            && let Some(link) = self.links.get_mut(node.index())
+        {
+            // the server was slow during the handshake, or the client was paused
+            link.ask_for_time(now);
+            self.watch(node);
         }
     }
 }

@@ -364,13 +364,23 @@ impl Locks {
     /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
     pub fn handle_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) {
         let now = self.advance(now);
+        if self.is_closed() {
+            return;
+        }
         let was_trusted = !self.cx.nodes.is_distrusted(node);
-        if !self.is_closed() && self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
+        let was_inexact = self.cx.nodes.has_inexact_clock(&self.cx.config, node);
+        if self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
             // Only the first jump counts: if a clock is too fast, the answers to these renewals show the next one.
             if was_trusted {
                 self.table.renew_all(self.cx.now);
             }
             self.on_node_change(node, None);
+        }
+        if was_inexact {
+            let cx = &mut self.cx;
+            for node in cx.nodes.compare_clocks(now, &cx.config, &mut cx.commands) {
+                self.on_node_change(node, None);
+            }
         }
     }
 

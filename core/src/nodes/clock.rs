@@ -69,6 +69,11 @@ impl ServerClock {
         u64::try_from(offset.saturating_add(ours(now))).unwrap_or(0)
     }
 
+    /// Whether the bounds are more than `most_us` apart.
+    pub(crate) fn is_inexact(&self, most_us: u64) -> bool {
+        self.high.saturating_sub_unsigned(most_us) > self.low
+    }
+
     /// How long ago the client last read this clock.
     pub(crate) fn age(&self, now: Instant) -> Duration {
         now.duration_since(self.at)

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::event::Warning;
 use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
-use crate::token::{FencingToken, longest_lead};
+use crate::token::{FencingToken, longest_lag, longest_lead};
 use crate::util::timers::Timers;
 use crate::wire::command::{Command, Instruction, NodeOptions};
 use crate::wire::reply::CommandError;
@@ -487,6 +487,12 @@ impl Nodes {
         self.entries.get(node.index())?.clock.as_ref()
     }
 
+    /// Whether all recent readings of a node's clock took so long that they may hide a jump, or a difference from other clocks.
+    pub(crate) fn has_inexact_clock(&self, config: &Config, node: NodeId) -> bool {
+        let clock = self.clock(node);
+        clock.is_some_and(|it| it.is_inexact(longest_lag(config.max_ttl)))
+    }
+
     /// The clock of a node whose acquires have a deadline. They need one if the client can't end its old connections.
     pub(crate) fn clock_for_deadlines(&self, node: NodeId) -> Option<&ServerClock> {
         let is_at_risk = self.info(node).is_some_and(|info| !info.can_kill);
@@ -579,7 +585,7 @@ impl Nodes {
         nodes: NodeSet,
         now: Instant,
     ) -> Option<u64> {
-        let lag_us = longest_lead(config.max_ttl);
+        let lag_us = longest_lag(config.max_ttl);
         let clocks = nodes.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;

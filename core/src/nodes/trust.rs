@@ -67,7 +67,7 @@ impl Nodes {
 
     /// Keeps nodes from voting if their clocks differ from the others. Ends that if a majority later agrees with such a
     /// node. Returns the nodes that have changed.
-    fn compare_clocks(
+    pub(crate) fn compare_clocks(
         &mut self,
         now: Instant,
         config: &Config,

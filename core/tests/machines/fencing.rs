@@ -173,7 +173,7 @@ fn a_clock_that_was_read_late_does_not_lower_the_token() {
     world.acquire(Wait::Try);
     let token = world.command(Operation::Acquire).token.unwrap().get();
     let behind_ms = (EPOCH + 20_000_000 - token) / 1_000;
-    assert!(behind_ms <= 2_500, "{behind_ms}");
+    assert!(behind_ms <= 1_250, "{behind_ms}");
 }
 
 /// The client was paused before it wrote its command. Meanwhile, the node may have lost its counters and ended its quarantine.

@@ -580,6 +580,30 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(0)), None, "the same life");
 }
 
+/// The first readings took a minute, so they can't show that the first clock is 10 s ahead.
+#[test]
+fn clocks_are_compared_again_after_better_readings() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    let (asked, aheads_us) = (world.now, [10_000_000, 0, 0]);
+    world.now = asked + Duration::from_mins(1);
+    for (index, ahead_us) in aheads_us.into_iter().enumerate() {
+        let mut sample = clock(&world, ahead_us);
+        sample.asked = asked;
+        let facts = ServerInfo {
+            clock: Some(sample),
+            ..up(9_999)
+        };
+        world.ready_with(index, facts);
+    }
+    assert_eq!(world.set.problem(node(0)), None);
+    for (index, ahead_us) in aheads_us.into_iter().enumerate() {
+        let sample = clock(&world, ahead_us);
+        world.set.handle_clock(world.now, node(index), sample);
+    }
+    let cause = quarantine(&world, 0).cause;
+    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+}
+
 const HOUR_US: u64 = 3_600_000_000;
 
 /// Connects a node whose clock is this far ahead.

@@ -1851,6 +1851,24 @@ fn a_host_in_doubt_names_a_node_that_is_frozen() {
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
 }
 
+/// The node is frozen for 4 s of the handshake, so its first time allows a clock that is 4 s ahead.
+#[test]
+fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
+    let world = Hosts::new(1, 0).distant(&[100]);
+    let builder = world.builder().restart_check(RestartCheck::Uptime);
+    let idle = builder.build().unwrap();
+    world.clone().run(async move {
+        world.sleep(Duration::from_millis(120)).await;
+        world.freeze(0, SECOND * 4);
+        world.sleep(SECOND * 6).await;
+        let holder = world.builder().build().unwrap();
+        let _guard = holder.lock("key").ttl(SECOND * 3).acquire().await.unwrap();
+        world.set_ahead(0, SECOND * 7 / 2);
+        let error = idle.lock("key").try_acquire().await.unwrap_err();
+        assert!(error.to_string().contains("quarantine"), "{error}");
+    });
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
