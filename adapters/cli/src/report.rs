@@ -187,7 +187,10 @@ pub(crate) fn released(
             ("expired_earlier", words, None)
         }
         Verdict::Unverified { until } => {
-            let until = unix_millis(until.saturating_duration_since(Instant::now()));
+            let until = unix_millis(
+                SystemTime::now(),
+                until.saturating_duration_since(Instant::now()),
+            );
             let why = if is_mark {
                 "too few nodes have confirmed the mark of the job"
             } else {
@@ -368,10 +371,10 @@ pub(crate) fn millis(span: Duration) -> f64 {
     span.div_duration_f64(Duration::from_millis(1))
 }
 
-/// The Unix time in milliseconds, `span` from now.
-pub(crate) fn unix_millis(span: Duration) -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let then = now.unwrap_or(Duration::ZERO).saturating_add(span);
+/// The Unix time in milliseconds, `span` after `from`.
+pub(crate) fn unix_millis(from: SystemTime, span: Duration) -> u64 {
+    let from = from.duration_since(UNIX_EPOCH);
+    let then = from.unwrap_or(Duration::ZERO).saturating_add(span);
     u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -731,7 +734,7 @@ mod tests {
             .unwrap()
             .as_u64()
             .unwrap();
-        assert!(until.abs_diff(unix_millis(Duration::from_hours(1))) < 60_000);
+        assert!(until.abs_diff(unix_millis(SystemTime::now(), Duration::from_hours(1))) < 60_000);
         let why = "too few nodes have confirmed it, and the lock may look held until then";
         let words = format!("unverified until {}: {why}", utc(until));
         assert_eq!(line.text, text(&words));

@@ -9,7 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
@@ -200,7 +200,8 @@ async fn session(
         }
     };
     let held_since = Instant::now();
-    let until = unix_millis(guard.remaining());
+    // the time comes first, so that a pause can only make the end earlier
+    let until = unix_millis(SystemTime::now(), guard.remaining());
     for part in guard.parts() {
         let embedded = args.embedded.is_some();
         report.say(&report::acquired(part, &guard, until, embedded));

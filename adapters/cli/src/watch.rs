@@ -42,8 +42,6 @@ const CLEAR: &str = "\r\x1b[K";
 struct Reading {
     status: LockStatus,
     at: SystemTime,
-    /// The same time as a Unix time in milliseconds.
-    at_ms: u64,
 }
 
 /// What `watch` has printed last.
@@ -80,9 +78,9 @@ async fn read(client: &Client, key: &Bytes, readings: &Sender<Reading>) -> Faile
             Ok(status) => status,
             Err(error) => return Failed::usage(error),
         };
-        let (at, at_ms) = (SystemTime::now(), unix_millis(Duration::ZERO));
+        let at = SystemTime::now();
         // this fails only after `print` has ended
-        let _ = readings.send(Reading { status, at, at_ms }).await;
+        let _ = readings.send(Reading { status, at }).await;
         sleep(PERIOD.saturating_sub(began.elapsed())).await;
     }
 }
@@ -138,7 +136,8 @@ impl Printed {
             text.push_str(CLEAR);
             text.extend(shown.chars().take(usize::from(columns) - 1));
         } else if is_new && args.ask.json {
-            let fields = Fields::of("at_ms", reading.at_ms).and(lock.line(&args.key).fields);
+            let at_ms = unix_millis(reading.at, Duration::ZERO);
+            let fields = Fields::of("at_ms", at_ms).and(lock.line(&args.key).fields);
             text = format!("{fields}\n");
         } else if is_new {
             text.extend([&self.line, "\n"]);

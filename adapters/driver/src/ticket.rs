@@ -137,10 +137,11 @@ impl Guard {
             owner: self.owner(),
             token: self.token(),
         };
+        // the time comes first, so that a pause can only make the end earlier
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (ttl, left) = (self.ttl(), self.remaining());
         // the guard is dropped afterwards, but has nothing to release
         self.give_away().map_err(|_unknown| DetachError::Lost)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let ends = (now.unwrap_or_default() + left).as_millis();
         Ok(Ticket {
             key: self.key().clone(),
