@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::time::Instant as Monotonic;
 
 use futures_util::future::select;
+use quorlock_core::commands::RunId;
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
     CommandError, FencingToken, InspectFor, Instant, Keys, Problem, Replication, RequestError,
@@ -276,6 +277,8 @@ impl Job {
             began,
             doubt: self.first_doubt(&tried, began),
             has_seen_holder: false,
+            servers: Vec::new(),
+            has_changed_server: false,
         };
         let mut limit = patience;
         loop {
@@ -346,13 +349,14 @@ impl Job {
             Err(AcquireError::Contended { .. } | AcquireError::Expired { .. }) => {
                 self.running_at(began)
             }
-            // This host has seen no mark. But other hosts start a scheduled job at about the same time, and their mark may expire
-            // during our first try, even if that try is granted.
-            _ if self.is_scheduled && !self.done_for.is_zero() => {
-                Some(self.doubt(began, self.done_for))
-            }
-            Ok(_) | Err(_) => None,
+            // this host has seen no mark, but one may expire during the first try, even if that try is granted
+            Ok(_) | Err(_) => self.scheduled_at(began),
         }
+    }
+
+    /// The doubt about a scheduled job that this host has started `at` this time: the other hosts start it at about the same time.
+    fn scheduled_at(&self, at: Instant) -> Option<Doubt> {
+        (self.is_scheduled && !self.done_for.is_zero()).then(|| self.doubt(at, self.done_for))
     }
 
     /// The doubt if another host was running the job at this time: it may have succeeded right afterwards, and left the shortest
@@ -513,6 +517,9 @@ struct WaitingHost<'a> {
     began: Instant,
     doubt: Option<Doubt>,
     has_seen_holder: bool,
+    /// The first known server of each voter.
+    servers: Vec<Option<RunId>>,
+    has_changed_server: bool,
 }
 
 impl WaitingHost<'_> {
@@ -522,8 +529,27 @@ impl WaitingHost<'_> {
 
     /// Whether a mark may have come and gone since this host last knew that the job was not done.
     fn may_have_missed_mark(&self) -> bool {
-        let doubt = self.doubt.as_ref();
-        doubt.is_some_and(|it| it.marks_end <= self.job.now())
+        let job = self.job;
+        // The old server may have been a former primary all the time, which never got the mark. So its answers prove nothing.
+        let since_start = job
+            .scheduled_at(self.began)
+            .filter(|_| self.has_changed_server);
+        let mut doubts = self.doubt.iter().chain(&since_start);
+        doubts.any(|it| it.marks_end <= job.now())
+    }
+
+    /// Notices if another server has taken the place of a voter.
+    fn note_servers(&mut self) {
+        let core = &self.job.request.handle.state.lock().core;
+        let Some(voters) = core.voters(self.keys.first()) else {
+            return;
+        };
+        self.servers.resize(voters.len(), None);
+        for (first, node) in self.servers.iter_mut().zip(voters) {
+            if let Some(server) = core.run_id(node) {
+                self.has_changed_server |= *first.get_or_insert(server) != server;
+            }
+        }
     }
 
     /// Whether further waiting is useless: this host must not run the job, and has seen no holder. It has also waited as long as a
@@ -532,7 +558,8 @@ impl WaitingHost<'_> {
         self.may_have_missed_mark() && !self.has_seen_holder && self.waited() >= self.job.done_for
     }
 
-    fn on_grant(self, guard: Guard) -> Result<JobTurn, AcquireError> {
+    fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
+        self.note_servers();
         if self.may_have_missed_mark() {
             let refusal = self.refusal();
             return Err(AcquireError::MayBeDone { refusal });
@@ -584,6 +611,7 @@ impl WaitingHost<'_> {
             self.note_outage(unusable.collect());
             return Ok(None);
         };
+        self.note_servers();
         self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
         let blocking = job.blocking(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();

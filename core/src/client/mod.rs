@@ -22,6 +22,7 @@ use crate::locks::Locks;
 use crate::nodes::NodeState;
 use crate::nodes::id::{Conn, NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::nodes::server_info::RunId;
 use crate::owner::Owner;
 use crate::request::{AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock};
 use crate::time::{Instant, Ttl};
@@ -186,6 +187,13 @@ impl CoreClient {
     #[must_use]
     pub fn voters(&self, key: &[u8]) -> Option<NodeSet> {
         self.locks.cx.topology.voters(key)
+    }
+
+    /// The run id of a node's server, which changes with a restart or a failover. If the node is not connected, this is the id of
+    /// its last server. `None` if no server has reported one.
+    #[must_use]
+    pub fn run_id(&self, node: NodeId) -> Option<RunId> {
+        self.locks.cx.nodes.incarnation(node)
     }
 
     /// Whether the primary of each hash slot is known. True without a cluster.

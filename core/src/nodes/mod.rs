@@ -312,6 +312,11 @@ impl Nodes {
         self.entries.get(node.index())?.info.as_ref()
     }
 
+    /// The run id of the last server that has reported one for this node.
+    pub(crate) fn incarnation(&self, node: NodeId) -> Option<RunId> {
+        self.entries.get(node.index())?.incarnation
+    }
+
     /// Nodes that can send a message when a lock is free.
     pub(crate) fn can_push(&self) -> NodeSet {
         self.filter(self.connected, |it| {

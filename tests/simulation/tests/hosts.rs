@@ -1851,6 +1851,44 @@ fn a_host_in_doubt_names_a_node_that_is_frozen() {
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
 }
 
+/// A host waits on a node where it can't get the lock, and which shows no mark. After `span`, its connection breaks. If `is_replaced`,
+/// the address then leads to another server, as it does when a host learns of a failover. The lock is free afterwards.
+fn turn_after_new_connection(span: Duration, is_replaced: bool) -> Result<JobTurn, AcquireError> {
+    let world = Hosts::new(2, 0);
+    let [rival, host] = [(); 2].map(|()| {
+        let builder = world.empty_builder().nodes(["127.0.0.1:1"]).unwrap();
+        builder.build().unwrap()
+    });
+    world.clone().run(async move {
+        let guard = rival.lock("job").acquire().await.unwrap();
+        let job = host.job("job").every(INTERVAL);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        world.sleep(span).await;
+        guard.detach().unwrap();
+        if is_replaced {
+            world.swap(0, 1);
+        } else {
+            world.cut(0);
+        }
+        turn.await
+    })
+}
+
+/// The former primary never got the mark that another host may have left on the new one.
+#[test]
+fn a_host_that_has_waited_on_a_former_primary_does_not_run_the_job() {
+    let turn = turn_after_new_connection(INTERVAL * 3 / 5, true);
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
+    );
+    // in the first case, a mark would still be there
+    for (span, is_replaced) in [(INTERVAL * 2 / 5, true), (INTERVAL * 3 / 5, false)] {
+        let turn = turn_after_new_connection(span, is_replaced);
+        assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{span:?}: {turn:?}");
+    }
+}
+
 /// The node is frozen for 4 s of the handshake, so its first time allows a clock that is 4 s ahead.
 #[test]
 fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
