@@ -570,14 +570,21 @@ impl WaitingHost<'_> {
     /// The error of a host that does not wait any longer. Its last request has failed with the error `refused`.
     fn give_up(self, refused: AcquireError) -> AcquireError {
         let has_seen_marks = self.doubt.as_ref().is_some_and(|it| it.has_seen_marks);
-        if !refused.is_final() && self.may_have_missed_mark() {
-            let refusal = self.refusal();
+        let may_be_done = self.may_have_missed_mark();
+        if refused.is_final() || !(may_be_done || has_seen_marks) {
+            return refused.with_waited(self.waited());
+        }
+        let mut refusal = self.refusal();
+        // a node that lacks replicas can still be read, so only the failed request names it
+        if let AcquireError::Unreachable { refusal: last } = refused
+            && refusal.problems.is_empty()
+        {
+            refusal.problems = last.problems;
+        }
+        if may_be_done {
             AcquireError::MayBeDone { refusal }
-        } else if !refused.is_final() && has_seen_marks {
-            let refusal = self.refusal();
-            AcquireError::Unreachable { refusal }
         } else {
-            refused.with_waited(self.waited())
+            AcquireError::Unreachable { refusal }
         }
     }
 

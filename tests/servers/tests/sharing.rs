@@ -802,6 +802,18 @@ fn a_host_that_needs_replicas_waits_while_the_job_runs() {
     assert!(refused.refusal().unwrap().waited >= span, "{refused}");
 }
 
+/// Each look for the mark waits behind the `WAIT` of a try. So the looks are too far apart for this interval.
+#[test]
+fn a_host_in_doubt_names_the_replicas_that_are_missing() {
+    let fleet = Fleet::start(1);
+    let builder = deployed(quorlock_tokio::builder()).replicas(Replication::new(1));
+    let client = builder.nodes(fleet.urls()).unwrap().build().unwrap();
+    let job = client.job("job").every(Duration::from_secs(1));
+    let refused = block_on(job.acquire_within(Duration::from_secs(3))).unwrap_err();
+    assert!(refused.to_string().contains("may be done"), "{refused}");
+    assert!(refused.to_string().contains("0 of 1 replicas"), "{refused}");
+}
+
 #[test]
 fn a_single_try_waits_for_missing_replicas_only_once() {
     let fleet = Fleet::start(1);
