@@ -278,7 +278,6 @@ impl Job {
             doubt: self.first_doubt(&tried, began),
             has_seen_holder: false,
             servers: Vec::new(),
-            has_changed_server: false,
         };
         let mut limit = patience;
         loop {
@@ -519,7 +518,6 @@ struct WaitingHost<'a> {
     has_seen_holder: bool,
     /// The first known server of each voter.
     servers: Vec<Option<RunId>>,
-    has_changed_server: bool,
 }
 
 impl WaitingHost<'_> {
@@ -529,27 +527,24 @@ impl WaitingHost<'_> {
 
     /// Whether a mark may have come and gone since this host last knew that the job was not done.
     fn may_have_missed_mark(&self) -> bool {
-        let job = self.job;
-        // The old server may have been a former primary all the time, which never got the mark. So its answers prove nothing.
-        let since_start = job
-            .scheduled_at(self.began)
-            .filter(|_| self.has_changed_server);
-        let mut doubts = self.doubt.iter().chain(&since_start);
-        doubts.any(|it| it.marks_end <= job.now())
+        let doubt = self.doubt.as_ref();
+        doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Notices if another server has taken the place of a voter.
-    fn note_servers(&mut self) {
+    /// Notes the first server of each voter. Returns true if so many voters have other servers now that every quorum has one.
+    fn note_servers(&mut self) -> bool {
+        let needed = self.job.request.client().votes_needed();
         let core = &self.job.request.handle.state.lock().core;
         let Some(voters) = core.voters(self.keys.first()) else {
-            return;
+            return false;
         };
         self.servers.resize(voters.len(), None);
+        let mut unchanged = 0;
         for (first, node) in self.servers.iter_mut().zip(voters) {
-            if let Some(server) = core.run_id(node) {
-                self.has_changed_server |= *first.get_or_insert(server) != server;
-            }
+            let server = core.run_id(node);
+            unchanged += usize::from(server.is_none_or(|it| *first.get_or_insert(it) == it));
         }
+        unchanged < needed
     }
 
     /// Whether further waiting is useless: this host must not run the job, and has seen no holder. It has also waited as long as a
@@ -559,8 +554,11 @@ impl WaitingHost<'_> {
     }
 
     fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
-        self.note_servers();
-        if self.may_have_missed_mark() {
+        // A former primary never gets the mark. It may have been replaced even before this host started, so its answers prove nothing.
+        let is_replaced = self.note_servers();
+        let since_start = self.job.scheduled_at(self.began).filter(|_| is_replaced);
+        let is_late = since_start.is_some_and(|it| it.marks_end <= self.job.now());
+        if is_late || self.may_have_missed_mark() {
             let refusal = self.refusal();
             return Err(AcquireError::MayBeDone { refusal });
         }

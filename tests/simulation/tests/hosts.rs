@@ -1889,6 +1889,24 @@ fn a_host_that_has_waited_on_a_former_primary_does_not_run_the_job() {
     }
 }
 
+/// The two other nodes have shown all the time that the job was not done.
+#[test]
+fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
+    let world = Hosts::new(3, 0);
+    let [first, second] = connected(&world);
+    let turn = world.clone().run(async move {
+        let guard = first.lock("job").acquire().await.unwrap();
+        let job = second.job("job").every(INTERVAL);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        world.sleep(SECOND * 5).await;
+        world.restart_empty(0);
+        world.sleep(INTERVAL * 3 / 5).await;
+        guard.release().await;
+        turn.await
+    });
+    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+}
+
 /// The node is frozen for 4 s of the handshake, so its first time allows a clock that is 4 s ahead.
 #[test]
 fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
