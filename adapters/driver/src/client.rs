@@ -193,14 +193,18 @@ impl Client {
         let (left, has_errors) = (status.owners(), status.nodes.iter().any(|it| it.1.is_err()));
         // a mark that is there now may be that of a later run
         owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
+        let max_ttl = self.handle.state.config.max_ttl.as_duration();
+        let is_in_the_way =
+            |now: &LockStatus, it| self.is_blocked(now) || now.outlasts(it, max_ttl);
+        owners.retain(|it| !may_be_new(*it) || is_in_the_way(&status, *it));
         if owners.is_empty() {
             return Ok(status);
         }
         self.wait_while(IN_TRANSIT, |_| true).await;
         let status = self.inspect(&key).await?;
-        let (is_blocked, max_ttl) = (self.is_blocked(&status), self.handle.state.config.max_ttl);
-        let is_in_the_way = |it| is_blocked || status.outlasts(it, max_ttl.as_duration());
-        owners.retain(|it| !may_be_new(*it) || is_in_the_way(*it) && !may_hold(&status, *it));
+        owners.retain(|it| {
+            !may_be_new(*it) || is_in_the_way(&status, *it) && !may_hold(&status, *it)
+        });
         if owners.is_empty() {
             return Ok(status);
         }

@@ -1925,6 +1925,23 @@ fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
     });
 }
 
+/// If `unlock` waited, it could find the mark of the next run, and report that it has failed.
+#[test]
+fn unlock_does_not_wait_for_a_key_that_it_will_keep() {
+    let world = Hosts::new(3, 0);
+    let [host] = connected(&world);
+    let builder = world.empty_builder().nodes(["127.0.0.1:3"]).unwrap();
+    let stray = builder.build().unwrap();
+    world.clone().run(async move {
+        let _key = stray.lock("job").acquire().await.unwrap();
+        let guard = host.lock("job").acquire().await.unwrap();
+        guard.finish(INTERVAL).await;
+        let began = world.time();
+        assert_eq!(host.unlock("job").await.unwrap().holder, Holder::Free);
+        assert!(world.time() < began + Duration::from_millis(100));
+    });
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
