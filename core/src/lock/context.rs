@@ -266,7 +266,8 @@ impl Context {
     pub(crate) fn queue_time(&self, keys: &Keys) -> Option<u64> {
         let voters = self.group(keys, self.nodes.eligible).voters;
         let voting = voters.intersection(self.nodes.eligible);
-        self.nodes.server_us_of(&self.config, voting, self.now)
+        self.nodes
+            .median_us(voting, |clock| clock.at_least(self.now))
     }
 
     /// Whether too few voters of these keys are `eligible` at present.

@@ -577,25 +577,25 @@ impl Nodes {
         ended
     }
 
-    /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks.
+    /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks. If readings are inexact,
+    /// the result may be too high, but not much too low. Nodes refuse a token that is far too high, but a node that has lost its
+    /// counters accepts any low one.
     pub(crate) fn server_us(&self, config: &Config, now: Instant) -> Option<u64> {
-        self.server_us_of(config, self.eligible, now)
+        let lag_us = longest_lag(config.max_ttl);
+        self.median_us(self.eligible, |clock| clock.estimate(now, lag_us))
     }
 
-    /// The lower median of the clocks of these nodes, in µs since 1970. If a reading is inexact, the result may be too high, but
-    /// not much too low. Nodes refuse a token that is far too high, but a node that has lost its counters accepts any low one.
-    pub(crate) fn server_us_of(
+    /// The lower median of the times that `read` takes from the clocks of these nodes.
+    pub(crate) fn median_us(
         &self,
-        config: &Config,
         nodes: NodeSet,
-        now: Instant,
+        read: impl Fn(&ServerClock) -> u64,
     ) -> Option<u64> {
-        let lag_us = longest_lag(config.max_ttl);
         let clocks = nodes.iter().filter_map(|node| self.clock(node));
         let mut room = [0; MAX_NODES];
         let mut known = 0;
         for (time, clock) in room.iter_mut().zip(clocks) {
-            *time = clock.estimate(now, lag_us);
+            *time = read(clock);
             known += 1;
         }
         let clocks = room.get_mut(..known)?;

@@ -1925,6 +1925,30 @@ fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
     });
 }
 
+/// The token of the first waiter may be too high after its slow handshake, but its place in the queue must not be.
+#[test]
+fn a_slow_handshake_does_not_cost_the_place_in_a_fair_queue() {
+    let world = Hosts::new(1, 0).distant(&[20]);
+    let (first, second) = world.clone().run(async move {
+        let client = || world.builder().fairness(Fairness::QUEUE).build().unwrap();
+        let wait = |client: Client| {
+            let clock = world.clone();
+            world.spawn(async move { client.lock("key").run(async { clock.time() }).await })
+        };
+        let (holder, late) = (client(), client());
+        let guard = holder.lock("key").acquire().await.unwrap();
+        let first = wait(client());
+        world.sleep(Duration::from_millis(25)).await;
+        world.freeze(0, SECOND * 4);
+        world.sleep(SECOND * 2).await;
+        let second = wait(late);
+        world.sleep(SECOND * 4).await;
+        guard.release().await;
+        (first.await.unwrap(), second.await.unwrap())
+    });
+    assert!(first < second, "{first:?}, {second:?}");
+}
+
 /// If `unlock` waited, it could find the mark of the next run, and report that it has failed.
 #[test]
 fn unlock_does_not_wait_for_a_key_that_it_will_keep() {
