@@ -51,6 +51,7 @@ use crate::cluster::redirect::RedirectTarget;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
+use crate::nodes::quarantine::RestartCheck;
 use crate::quorum::Decision;
 use crate::request::{AcquireRequest, Detached, Wait};
 use crate::time::Instant;
@@ -765,7 +766,8 @@ impl Acquisition {
         let clock_went_back = cx.clock_went_back.is_some_and(|at| round.started <= at);
         // After a pause of the client, a node may have accepted an old token only because it has lost its counters since.
         let token_ends = round.started + cx.config.max_ttl.as_duration() / 2;
-        let is_token_old = round.token.is_some() && token_ends <= cx.now;
+        let has_quarantine = cx.config.restart_check != RestartCheck::Off;
+        let is_token_old = has_quarantine && round.token.is_some() && token_ends <= cx.now;
         let validity = cx.validity(round.started, self.request.ttl);
         let Some(validity) = validity.filter(|_| !clock_went_back && !is_token_old) else {
             return self.lose_round(cx, round);

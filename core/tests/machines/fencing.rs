@@ -180,15 +180,20 @@ fn a_clock_that_was_read_late_does_not_lower_the_token() {
 #[test]
 fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
     let max_ttl = Ttl::from_millis(10_000);
-    for (pause_ms, is_granted) in [(4_999, true), (5_000, false)] {
+    for (restart_check, pause_ms, is_granted) in [
+        (RestartCheck::Uptime, 4_999, true),
+        (RestartCheck::Uptime, 5_000, false),
+        // without a quarantine, tokens may fall anyway
+        (RestartCheck::Off, 5_000, true),
+    ] {
         let mut world = World::unconnected(&Config {
             max_ttl,
+            restart_check,
             ..fenced(1)
         });
         let facts = ServerInfo {
-            can_kill: true,
             clock: Some(clock(&world, 0)),
-            ..ServerInfo::default()
+            ..up(9_999)
         };
         world.ready_with(0, facts);
         let request = AcquireRequest::new("job", max_ttl);
