@@ -376,7 +376,7 @@ impl Locks {
             }
             self.on_node_change(node, None);
         }
-        if was_inexact {
+        if was_inexact && !self.cx.nodes.has_inexact_clock(&self.cx.config, node) {
             let cx = &mut self.cx;
             for node in cx.nodes.compare_clocks(now, &cx.config, &mut cx.commands) {
                 self.on_node_change(node, None);
