@@ -110,7 +110,7 @@ enum SocketState {
 pub(crate) struct TransportEvents {
     pub(crate) timeout_reason: Option<String>,
     pub(crate) credentials: Option<Credentials>,
-    /// The server that the sentinels have named. The name of the node has only the address of a sentinel.
+    /// The name for the primary in errors, if sentinels have found it. The name of the node has only the address of a sentinel.
     pub(crate) primary: Option<String>,
     pub(crate) connected: bool,
     pub(crate) probed: bool,

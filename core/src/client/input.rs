@@ -119,7 +119,7 @@ impl CoreClient {
             && self.locks.cx.nodes.has_inexact_clock(&self.config, node)
             && let Some(link) = self.links.get_mut(node.index())
         {
-            // the server was slow during the handshake, or the client was paused
+            // the server or the network was slow during the handshake, or the client was paused
             link.ask_for_time(now);
             self.watch(node);
         }

@@ -189,8 +189,8 @@ impl CoreClient {
         self.locks.cx.topology.voters(key)
     }
 
-    /// The run id of a node's server, which changes with a restart or a failover. If the node is not connected, this is the id of
-    /// its last server. `None` if no server has reported one.
+    /// The last run id that a server has reported for this node, even if it is not connected now. The id changes with a restart
+    /// or a failover.
     #[must_use]
     pub fn run_id(&self, node: NodeId) -> Option<RunId> {
         self.locks.cx.nodes.incarnation(node)
