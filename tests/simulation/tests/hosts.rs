@@ -1966,6 +1966,20 @@ fn unlock_does_not_wait_for_a_key_that_it_will_keep() {
     });
 }
 
+/// The mark goes to all nodes. But the last one was never asked for the lock, so it can't make up for the key that is gone.
+#[test]
+fn a_job_is_not_done_if_its_key_is_missing_on_a_bare_quorum() {
+    let world = Hosts::new(3, 0);
+    world.refuse(2, INTERVAL);
+    let job = world.builder().build().unwrap().job("job").every(INTERVAL);
+    let nodes = world.clone();
+    let run = world.run(job.run(async move {
+        nodes.delete(1, "job");
+        Ok::<_, ()>(())
+    }));
+    assert_eq!(run, Ok(JobRun::DoneUnmarked(())));
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
