@@ -151,7 +151,7 @@ impl Client {
     /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`.
     ///
     /// This may delete or keep the wrong key:
-    /// * if the commands of another client take longer than 200 ms, or
+    /// * if the commands of another client take longer than 200 ms, including its time to connect to a node, or
     /// * if another client gets the lock while this reads the nodes, and some of them do not answer.
     ///
     /// # Errors

@@ -83,7 +83,7 @@ impl Client {
     /// ```
     ///
     /// If the leader dies, the next host leads after the end of the lease, which is 10 s by default. [`inspect`](Self::inspect)
-    /// shows the leader.
+    /// shows the leader. If `work` ends before the client notices that its key was deleted, this returns the result, and no error.
     ///
     /// # Errors
     /// The client is closed or has too many locks, the servers refuse it permanently, or the name is not valid for a lock.
