@@ -349,6 +349,8 @@ fn before_the_write_unfenced() -> Plan {
 /// The replies wait in the client's sockets for longer than the lease.
 fn answers_in_the_socket() -> Plan {
     let mut plan = world(2, 3, 4_000);
+    // with a token, the client would also reject these grants because that token is too old
+    (plan.settings.tokens, plan.settings.fenced) = (false, false);
     plan.operations = vec![tries(0, 100, 500), waits(1, 1_150, 3_000, 1_500)];
     plan.faults = vec![pause(on_the_way(100), 0, 1_400)];
     plan
