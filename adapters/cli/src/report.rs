@@ -187,10 +187,8 @@ pub(crate) fn released(
             ("expired_earlier", words, None)
         }
         Verdict::Unverified { until } => {
-            let until = unix_millis(
-                SystemTime::now(),
-                until.saturating_duration_since(Instant::now()),
-            );
+            let left = until.saturating_duration_since(Instant::now());
+            let until = unix_millis(SystemTime::now(), left);
             let why = if is_mark {
                 "too few nodes have confirmed the mark of the job"
             } else {
