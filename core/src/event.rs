@@ -104,6 +104,7 @@ pub enum AcquireFailure {
         free_in: Option<Duration>,
     },
     /// The deadline passed before the nodes could show another reason. As far as the client knows, a quorum can be reached.
+    /// Or the client has read the grant too late, for example after a pause.
     Deadline,
     /// Nodes refuse our commands permanently (credentials, permissions, a key of another type), and the remaining nodes are too
     /// few for a quorum. Waiting can't help, so the client reports this at once.

@@ -67,7 +67,7 @@ pub enum Fencing {
     On,
 }
 
-/// Added to the servers' time, of which we only know a lower bound. Its error is the travel time of a reply.
+/// Added to the estimate of the servers' time, which is usually too low by the travel time of a reply.
 const MARGIN_US: u64 = 2_000;
 
 impl Fencing {

@@ -200,7 +200,7 @@ async fn session(
         }
     };
     let held_since = Instant::now();
-    // the time comes first, so that a pause can only make the end earlier
+    // read the clock before the remaining lease, so that a pause can only make the end earlier
     let until = unix_millis(SystemTime::now(), guard.remaining());
     for part in guard.parts() {
         let embedded = args.embedded.is_some();

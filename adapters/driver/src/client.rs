@@ -144,8 +144,8 @@ impl Client {
     /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
     /// node.
     ///
-    /// If a key is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the holder.
-    /// That also undoes a repair by the former holder.
+    /// If a key that must go is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the
+    /// holder. That also undoes a repair by the former holder.
     ///
     /// An owner without a quorum may be a distant client that is just getting the lock. So this deletes its keys only if the
     /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`.

@@ -86,7 +86,7 @@ pub enum AcquireError {
         refusal: Refusal,
     },
     /// The time to wait is over, and the client knows no other reason. The lock may be held, or the nodes may have just fallen
-    /// silent: the last request came too late to show that.
+    /// silent: the last request came too late to show that. Or the client has read the grant too late, for example after a pause.
     #[error("{refusal}: the time to wait is over")]
     Deadline {
         /// The request and the answers of the nodes.

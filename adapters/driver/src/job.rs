@@ -116,7 +116,8 @@ impl Client {
     /// A job that runs once, although several hosts start it, as cron does on each of them.
     ///
     /// The first host runs the job under the lock `name`. When the job has succeeded, the nodes mark it as done under the same
-    /// name, so that later hosts do not run it. If the job has failed or the lock was lost, the next host tries it.
+    /// name, so that later hosts do not run it. If the job has failed or the lock was lost, the next host tries it, unless it
+    /// [may have missed the mark](AcquireError::MayBeDone).
     ///
     /// Call [`every`](Job::every) or [`at_least`](Job::at_least). Without them, there is no mark, and all hosts run the job, one
     /// after the other.
@@ -169,7 +170,8 @@ impl Job {
     /// Sets the interval at which all hosts start the job. Their clocks may differ by a little less than half of it, and the job
     /// must take less than half of it. The mark lasts for half of the interval from the request for the lock, and for at least an
     /// eighth of the interval from the end of the work. A host skips the run if its first try for the lock takes almost half of
-    /// the interval. That includes the time to connect, and to wait for replicas.
+    /// the interval. That includes the time to connect, and to wait for replicas. A host that has waited that long also skips the
+    /// run if the server has restarted or was replaced meanwhile.
     ///
     /// The interval can be at most 99 days, because the mark lasts for half of it, and at most for [`Ttl::MAX`].
     pub fn every(mut self, interval: Duration) -> Self {
@@ -353,7 +355,7 @@ impl Job {
         }
     }
 
-    /// The doubt about a scheduled job that this host has started `at` this time: the other hosts start it at about the same time.
+    /// The doubt of a host that has started a scheduled job at this time. The other hosts start it at about the same time.
     fn scheduled_at(&self, at: Instant) -> Option<Doubt> {
         (self.is_scheduled && !self.done_for.is_zero()).then(|| self.doubt(at, self.done_for))
     }
@@ -531,7 +533,7 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Notes the first server of each voter. Returns true if so many voters have other servers now that every quorum has one.
+    /// Remembers the first server of each voter. Returns true if every quorum contains a voter whose server has changed since.
     fn note_servers(&mut self) -> bool {
         let needed = self.job.request.client().votes_needed();
         let core = &self.job.request.handle.state.lock().core;
@@ -554,7 +556,7 @@ impl WaitingHost<'_> {
     }
 
     fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
-        // A former primary never gets the mark. It may have been replaced even before this host started, so its answers prove nothing.
+        // The old server may have been a former primary all along. Such a server never gets the mark, so its answers prove nothing.
         let is_replaced = self.note_servers();
         let since_start = self.job.scheduled_at(self.began).filter(|_| is_replaced);
         let is_late = since_start.is_some_and(|it| it.marks_end <= self.job.now());

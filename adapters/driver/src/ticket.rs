@@ -137,7 +137,7 @@ impl Guard {
             owner: self.owner(),
             token: self.token(),
         };
-        // the time comes first, so that a pause can only make the end earlier
+        // read the clock before the remaining lease, so that a pause can only make the end earlier
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (ttl, left) = (self.ttl(), self.remaining());
         // the guard is dropped afterwards, but has nothing to release

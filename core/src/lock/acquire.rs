@@ -764,7 +764,7 @@ impl Acquisition {
     /// A quorum has granted the lock.
     fn win_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let clock_went_back = cx.clock_went_back.is_some_and(|at| round.started <= at);
-        // After a pause of the client, a node may have accepted an old token only because it has lost its counters since.
+        // If the client was paused, the token is old. A node may have accepted it only because that node has lost its counters.
         let token_ends = round.started + cx.config.max_ttl.as_duration() / 2;
         let has_quarantine = cx.config.restart_check != RestartCheck::Off;
         let is_token_old = has_quarantine && round.token.is_some() && token_ends <= cx.now;

@@ -60,8 +60,8 @@ pub(crate) struct PendingRelease {
     /// Nodes whose answer to an earlier release was lost, or was an error that the client does not know. That release may have
     /// deleted the key.
     in_doubt: NodeSet,
-    /// Nodes that get a mark, but can't have had our key.
-    never_had_key: NodeSet,
+    /// Nodes that get a mark, but did not have our key when the release began.
+    lacked_key: NodeSet,
     /// Nodes on which this release may run before our acquire, because we sent it before `window` ended. If the acquire may still
     /// wait on an old connection to such a node, the client sends the release again when `window` ends.
     may_overtake: NodeSet,
@@ -122,7 +122,7 @@ impl PendingRelease {
             unsent: targets,
             retrying: NodeSet::EMPTY,
             in_doubt: NodeSet::EMPTY,
-            never_had_key: NodeSet::EMPTY,
+            lacked_key: NodeSet::EMPTY,
             may_overtake: NodeSet::EMPTY,
             sends_script: false,
             redirects: Redirects::NONE,
@@ -149,9 +149,9 @@ impl PendingRelease {
         mark: NextOwner,
         valid_until: Instant,
     ) {
-        // in a cluster, the key moves to a new voter with its slot
+        // not for a single voter: in a cluster, a new voter may have got our key with its slot
         if voters.len() > 1 {
-            self.never_had_key = voters.difference(self.targets);
+            self.lacked_key = voters.difference(self.targets);
         }
         self.targets = voters;
         self.unsent = voters.difference(left_out);
@@ -548,7 +548,7 @@ impl PendingRelease {
         let without_key = self.held_by_other.union(self.missing);
         self.targets
             .difference(without_key.difference(self.in_doubt))
-            .difference(self.never_had_key)
+            .difference(self.lacked_key)
     }
 
     /// The report, as soon as further answers can't change the verdict, or when it is due.

@@ -62,7 +62,7 @@ impl ServerClock {
         u64::try_from(self.low.saturating_add(ours(now))).unwrap_or(0)
     }
 
-    /// Like [`at_least`](Self::at_least), but at most `lag_us` below the highest time that the clock can show. The bounds are far
+    /// Like [`at_least`](Self::at_least), but never more than `lag_us` below the upper bound of the clock. The bounds are far
     /// apart if the client was paused before it read the answer.
     pub(crate) fn estimate(&self, now: Instant, lag_us: u64) -> u64 {
         let offset = self.low.max(self.high.saturating_sub_unsigned(lag_us));
