@@ -336,7 +336,7 @@ impl Acquisition {
             history.counters.pass_high_counters(cx, group);
             seen = history.counters.highest();
         }
-        let mut server_us = cx.nodes.server_us(&cx.config, cx.now + lead);
+        let mut server_us = cx.token_time(cx.now + lead);
         if self.attempt == 0 || self.history().is_woken_without_rivals() {
             server_us = server_us.map(|us| cx.distinct_us(us));
         }
@@ -1054,10 +1054,7 @@ impl Acquisition {
     /// Draws the token again if the round now asks a node, and no node can have accepted the old one. By now the clocks are known.
     fn refresh_token(&self, cx: &mut Context, before: &Round, round: &mut Round) {
         if before.asked.union(before.asked_twice).is_empty() && !round.asked.is_empty() {
-            let server_us = cx
-                .nodes
-                .server_us(&cx.config, cx.now)
-                .map(|us| cx.distinct_us(us));
+            let server_us = cx.token_time(cx.now).map(|us| cx.distinct_us(us));
             let seen = self.history().counters.highest();
             round.token = cx.config.fencing.propose(seen, server_us);
             cx.asked_after_connect_at = cx.now;

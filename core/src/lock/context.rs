@@ -20,6 +20,7 @@ use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::quorum::Group;
 use crate::time::{Instant, Ttl};
+use crate::token::longest_lag;
 use crate::util::random::Random;
 use crate::util::slab::{Id, Slab};
 use crate::wire::command::{Command, CommandId};
@@ -259,6 +260,14 @@ impl Context {
             Topology::Cluster(map) => map.group(keys.first(), usable, self.nodes.members),
             Topology::Whole(group) => *group,
         }
+    }
+
+    /// The time for tokens, in µs since 1970: the lower median of what the clocks of the eligible nodes show `at` this time. With
+    /// inexact readings, it errs on the high side. That is safer: nodes refuse a token that is far too high, but a node that has
+    /// lost its counters accepts any low one.
+    pub(crate) fn token_time(&self, at: Instant) -> Option<u64> {
+        let (nodes, lag_us) = (&self.nodes, longest_lag(self.config.max_ttl));
+        nodes.median_us(nodes.eligible, |clock| clock.estimate(at, lag_us))
     }
 
     /// The time by which the fair queue of these keys is ordered, in µs since 1970. In a cluster, only the primary of the keys

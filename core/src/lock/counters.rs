@@ -57,7 +57,7 @@ impl Counters {
         pending: Option<Round>,
     ) -> bool {
         let is_ahead = |us: u64| counter >= us.saturating_add(longest_lead(cx.config.max_ttl));
-        if cx.nodes.server_us(&cx.config, cx.now).is_some_and(is_ahead) {
+        if cx.token_time(cx.now).is_some_and(is_ahead) {
             self.ahead.retain(|(other, _)| *other != node);
             self.ahead.push((node, counter));
             self.ahead.sort_by_key(|(_, counter)| Reverse(*counter));
@@ -76,7 +76,7 @@ impl Counters {
     /// Nodes have refused `token` as too high. It may have come from a single node, whose clock or counter is far ahead. Prepares
     /// a lower token, but only once between two pauses. Returns false if it does not.
     pub(super) fn lower(&mut self, cx: &Context, token: Option<FencingToken>) -> bool {
-        let server_us = cx.nodes.server_us(&cx.config, cx.now);
+        let server_us = cx.token_time(cx.now);
         let is_possible =
             !self.was_lowered && cx.config.fencing.propose(self.detached_token, server_us) < token;
         if is_possible {

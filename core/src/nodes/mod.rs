@@ -577,14 +577,6 @@ impl Nodes {
         ended
     }
 
-    /// The time of the nodes that vote for new locks, in µs since 1970: the lower median of their clocks. With inexact readings,
-    /// it errs on the high side. That is safer: nodes refuse a token that is far too high, but a node that has lost its counters
-    /// accepts any low one.
-    pub(crate) fn server_us(&self, config: &Config, now: Instant) -> Option<u64> {
-        let lag_us = longest_lag(config.max_ttl);
-        self.median_us(self.eligible, |clock| clock.estimate(now, lag_us))
-    }
-
     /// The lower median of the times that `read` takes from the clocks of these nodes.
     pub(crate) fn median_us(
         &self,
