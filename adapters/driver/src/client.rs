@@ -195,7 +195,7 @@ impl Client {
         owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
         let max_ttl = self.handle.state.config.max_ttl.as_duration();
         let is_in_the_way =
-            |now: &LockStatus, it| self.is_blocked(now) || now.outlasts(it, max_ttl);
+            |status: &LockStatus, it| self.is_blocked(status) || status.outlasts(it, max_ttl);
         owners.retain(|it| !may_be_new(*it) || is_in_the_way(&status, *it));
         if owners.is_empty() {
             return Ok(status);

@@ -558,9 +558,9 @@ impl WaitingHost<'_> {
     fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
         // The old server may have been a former primary all along. Such a server never gets the mark, so its answers prove nothing.
         let is_replaced = self.note_servers();
-        let since_start = self.job.scheduled_at(self.began).filter(|_| is_replaced);
+        let since_start = self.job.scheduled_at(self.began);
         let is_late = since_start.is_some_and(|it| it.marks_end <= self.job.now());
-        if is_late || self.may_have_missed_mark() {
+        if is_replaced && is_late || self.may_have_missed_mark() {
             let refusal = self.refusal();
             return Err(AcquireError::MayBeDone { refusal });
         }

@@ -105,10 +105,8 @@ impl CoreClient {
             return;
         };
         let state = NodeState::Ready(link.session.info().clone());
-        let (now, is_new) = (
-            self.locks.cx.now,
-            !self.locks.cx.nodes.connected.contains(node),
-        );
+        let now = self.locks.cx.now;
+        let is_new = !self.locks.cx.nodes.connected.contains(node);
         self.locks.handle_node(now, node, state);
         if let Some(same @ (Problem::AddressChanged(_) | Problem::SameServer(_))) =
             self.locks.problem(node)
