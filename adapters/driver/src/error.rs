@@ -107,7 +107,7 @@ pub enum AcquireError {
         "{refusal}: the job may be done, and its mark may have expired before this host could check"
     )]
     MayBeDone {
-        /// The request. It names the nodes that had the mark, and those that could not be used.
+        /// The request. It names the nodes that had the mark, could not be used, or were replaced.
         refusal: Refusal,
     },
     /// Nodes refuse permanently, and too few remain for a quorum. Reasons are a wrong password, missing permissions, or a key

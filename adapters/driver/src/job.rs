@@ -9,14 +9,15 @@ use futures_util::future::select;
 use quorlock_core::commands::RunId;
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, InspectFor, Instant, Keys, Problem, Replication, RequestError,
-    StoredLock, Ttl, TtlError,
+    CommandError, FencingToken, InspectFor, Instant, Keys, NodeSet, Problem, Replication,
+    RequestError, StoredLock, Ttl, TtlError,
 };
 
 use crate::client::{Client, LockStatus};
 use crate::error::{AcquireError, Lost, Refusal, RunError};
 use crate::guard::{Guard, LostFuture, Release};
 use crate::log;
+use crate::nodes::named;
 use crate::request::{Request, invalid};
 use crate::runtime::{Runtime, within};
 
@@ -533,20 +534,20 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Remembers the first server of each voter. Returns true if every quorum contains a voter whose server has changed since.
-    fn note_servers(&mut self) -> bool {
+    /// Remembers the first server of each voter. Returns the voters whose servers have changed since, if every quorum contains one.
+    fn note_servers(&mut self) -> Option<NodeSet> {
         let needed = self.job.request.client().votes_needed();
         let core = &self.job.request.handle.state.lock().core;
-        let Some(voters) = core.voters(self.keys.first()) else {
-            return false;
-        };
+        let voters = core.voters(self.keys.first())?;
         self.servers.resize(voters.len(), None);
-        let mut unchanged = 0;
+        let mut replaced = NodeSet::EMPTY;
         for (first, node) in self.servers.iter_mut().zip(voters) {
             let server = core.run_id(node);
-            unchanged += usize::from(server.is_none_or(|it| *first.get_or_insert(it) == it));
+            if server.is_some_and(|it| *first.get_or_insert(it) != it) {
+                replaced.insert(node);
+            }
         }
-        unchanged < needed
+        (voters.difference(replaced).len() < needed).then_some(replaced)
     }
 
     /// Whether further waiting is useless: this host must not run the job, and has seen no holder. It has also waited as long as a
@@ -557,14 +558,22 @@ impl WaitingHost<'_> {
 
     fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
         // The old server may have been a former primary all along. Such a server never gets the mark, so its answers prove nothing.
-        let is_replaced = self.note_servers();
+        let replaced = self.note_servers();
         let since_start = self.job.scheduled_at(self.began);
         let is_late = since_start.is_some_and(|it| it.marks_end <= self.job.now());
-        if is_replaced && is_late || self.may_have_missed_mark() {
-            let refusal = self.refusal();
-            return Err(AcquireError::MayBeDone { refusal });
-        }
-        Ok(JobTurn::Mine(guard.with_waited(self.waited())))
+        let refusal = if self.may_have_missed_mark() {
+            self.refusal()
+        } else if let Some(replaced) = replaced.filter(|_| is_late) {
+            let names = self.job.request.handle.state.names();
+            let problems = replaced.iter().map(|node| (node, Problem::Replaced));
+            Refusal {
+                problems: named(&names, problems).into(),
+                ..self.refusal()
+            }
+        } else {
+            return Ok(JobTurn::Mine(guard.with_waited(self.waited())));
+        };
+        Err(AcquireError::MayBeDone { refusal })
     }
 
     /// The error of a host that does not wait any longer. Its last request has failed with the error `refused`.

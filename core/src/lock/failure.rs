@@ -10,7 +10,7 @@ use super::round::{Round, quorum_free_at};
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::quorum::Group;
+use crate::quorum::{Decision, Group};
 use crate::time::Instant;
 
 impl Acquisition {
@@ -123,6 +123,10 @@ impl Acquisition {
         if self.history().former_holder.delay(cx.now, round).is_some() {
             let deleted = |node| (node, Problem::KeyDeleted);
             return round.granted.iter().map(deleted).collect();
+        }
+        if round.decision() == Decision::Won && round.ends <= cx.now {
+            let late = |node| (node, Problem::GrantTooLate);
+            return round.granted.iter().map(late).collect();
         }
         let without = round.contended.union(round.failed).iter();
         let problem = |node| {

@@ -31,6 +31,8 @@ pub enum Problem {
     Disconnected(Box<str>),
     /// The server evicts keys when its memory is full, by this policy. It may evict a lock.
     Evicts(Box<str>),
+    /// The node has granted the lock, but the client has read the grant too late to use it, for example after a pause.
+    GrantTooLate,
     /// Another owner has the key, for this long at most. `None` if the key never expires or the node did not say.
     Held(Option<Duration>),
     /// The key of another owner was deleted without a release. That owner may not have noticed yet, so the waiter does not use
@@ -61,6 +63,9 @@ pub enum Problem {
     Overloaded,
     /// The node does not vote for new locks yet, because it may have lost keys or its clock is wrong.
     Quarantined(Quarantine),
+    /// The server was restarted or replaced while a host waited for its turn to run a job. The new server may have had a mark
+    /// that this host has not seen.
+    Replaced,
     /// The node is the same server as another node with this name, as their run ids show. A server must not vote twice, so only
     /// the other node votes.
     SameServer(Box<str>),
@@ -118,6 +123,7 @@ impl Problem {
             | Self::CounterAhead
             | Self::DeadlinePassed
             | Self::Disconnected(_)
+            | Self::GrantTooLate
             | Self::Held(_)
             | Self::KeyDeleted
             | Self::Marked
@@ -127,6 +133,7 @@ impl Problem {
             | Self::NotNext(_)
             | Self::Overloaded
             | Self::Quarantined(_)
+            | Self::Replaced
             | Self::Silent
             | Self::TokenTooHigh
             | Self::TokenTooLow
@@ -165,6 +172,7 @@ impl fmt::Display for Problem {
                 "it may evict locks when its memory is full (maxmemory-policy {policy}): set the \
                  policy noeviction, or accept eviction for this node"
             ),
+            Self::GrantTooLate => f.write_str("it granted, but the client read that too late; this process may have been paused"),
             Self::Held(Some(left)) => write!(f, "held by another owner for {left:?} at most"),
             Self::Held(None) => f.write_str("held by another owner"),
             Self::DeadlinePassed => f.write_str("it executed the command too late"),
@@ -199,6 +207,7 @@ impl fmt::Display for Problem {
             Self::TokenTooLow => f.write_str("another client acquired the lock meanwhile"),
             Self::Overloaded => f.write_str("too many commands are waiting for its answer"),
             Self::Quarantined(quarantine) => quarantine.fmt(f),
+            Self::Replaced => f.write_str("its server was restarted or replaced while this host waited"),
             Self::SameServer(other) => write!(
                 f,
                 "is the same server as {other}, and one server must not vote twice: give another \

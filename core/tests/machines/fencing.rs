@@ -203,6 +203,9 @@ fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
         world.answer(0, &command, Said::Done);
         let event = world.event();
         assert_eq!(matches!(event, Event::Acquired(_)), is_granted, "{event:?}");
+        if !is_granted {
+            assert_eq!(failure(event).problems, [(node(0), Problem::GrantTooLate)]);
+        }
     }
 }
 

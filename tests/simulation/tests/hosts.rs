@@ -1882,6 +1882,8 @@ fn a_host_that_has_waited_on_a_former_primary_does_not_run_the_job() {
         matches!(turn, Err(AcquireError::MayBeDone { .. })),
         "{turn:?}"
     );
+    let error = turn.unwrap_err().to_string();
+    assert!(error.contains("restarted or replaced"), "{error}");
     // in the first case, a mark would still be there
     for (span, is_replaced) in [(INTERVAL * 2 / 5, true), (INTERVAL * 3 / 5, false)] {
         let turn = turn_after_new_connection(span, is_replaced);
