@@ -17,8 +17,8 @@ use quorlock_core::session::{Received, Session};
 use quorlock_groups::{MultiRequest, lock_across};
 use quorlock_resp::{DecodeLimits, Value, encode};
 use quorlock_tokio::{
-    BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem, Request,
-    RestartCheck, Runtime, Stream, TokioRuntime,
+    Address, BuildError, Builder, Client, Fairness, Login, NodeStatus, NodeUrl, NodeWatch, Problem,
+    Request, RestartCheck, Runtime, Stream, TokioRuntime,
 };
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -241,6 +241,8 @@ fn differs(node: &NodeStatus, told: &NodeStatus, ago: Duration) -> bool {
 /// A connection for single commands, which the client for locks does not send. It has done its handshake.
 pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
+    /// The address of the server, if sentinels have named it. The name of the node shows only the sentinels.
+    primary: Option<Address>,
     session: Session<()>,
     opened: Instant,
     /// How long the node may be silent after a command.
@@ -275,11 +277,13 @@ impl AdminConnection {
         } else {
             ""
         };
-        let stream = connected.map_err(|late| io::Error::other(format!("{late}{hint}")))??;
+        let (stream, primary) =
+            connected.map_err(|late| io::Error::other(format!("{late}{hint}")))??;
         let mut config = url.into_config();
         config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,
+            primary,
             session: Session::new(config, LIMITS),
             opened: Instant::now(),
             patience,
@@ -336,13 +340,16 @@ impl AdminConnection {
     /// it may be large.
     async fn next_replies(&mut self, mut on: impl FnMut(Received<'_, ()>)) -> io::Result<()> {
         let answered = self.session.answered();
-        within(self.patience.saturating_mul(10), async {
+        let reading = within(self.patience.saturating_mul(10), async {
             while self.session.answered() == answered && self.session.in_flight() > 0 {
                 self.exchange(&mut on).await?;
             }
             Ok(())
+        });
+        reading.await.map_err(|error| match &self.primary {
+            Some(primary) => io::Error::other(format!("primary {primary}: {error}")),
+            None => error,
         })
-        .await
     }
 
     /// Writes all output, then reads once.

@@ -198,7 +198,7 @@ impl Transport {
         let target = named.unwrap_or_else(|| self.target.clone());
         let runtime = Arc::clone(runtime);
         self.probing = Some(Box::pin(async move {
-            let mut stream = target.connect(&runtime).await?;
+            let (mut stream, _) = target.connect(&runtime).await?;
             write_all(&mut *stream, Output::PROBE).await?;
             let mut answer = [0; 64];
             let read = poll_fn(|cx| stream.poll_read(cx, &mut answer)).await?;

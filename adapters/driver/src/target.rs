@@ -100,18 +100,22 @@ impl Target {
         }
     }
 
-    /// Connects to the node. The caller sets the time limit.
+    /// Connects to the node. If sentinels have found it, also returns its address. The caller sets the time limit.
     ///
     /// # Errors
     /// The node can't be reached, or no sentinel knows its address.
-    pub async fn connect(&self, runtime: &Arc<dyn Runtime>) -> io::Result<Box<dyn Stream>> {
+    pub async fn connect(
+        &self,
+        runtime: &Arc<dyn Runtime>,
+    ) -> io::Result<(Box<dyn Stream>, Option<Address>)> {
         let (newest, lookups) = Default::default();
         let connecting = self.connect_watched(runtime, &newest, &lookups, &|_| ());
-        Ok(connecting.await?.0)
+        let (stream, _, moved) = connecting.await?;
+        Ok((stream, moved.map(|(primary, _)| primary)))
     }
 
-    /// Like [`connect`](Self::connect), but reports each step. If sentinels have found the node, also
-    /// returns its address, and a watch that says when it moves.
+    /// Like [`connect`](Self::connect), but reports each step. With the address from the sentinels, it returns a watch that says
+    /// when the node moves.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,

@@ -128,16 +128,31 @@ fn frozen_sentinels_do_not_hide_a_full_primary() {
     assert!(told.stdout.contains("OOM"), "{}", told.stdout);
 }
 
+/// A sentinel that knows this primary as "orders".
+fn sentinel_of(primary: &Server) -> Server {
+    let port = primary.address().port();
+    let monitor = format!("sentinel monitor orders 127.0.0.1 {port} 1");
+    Server::start_young(&Options::new().into_sentinel().with_line(monitor))
+}
+
+#[test]
+fn arm_names_a_primary_that_is_frozen() {
+    let _turn = turn::take();
+    let primary = Server::start(&Options::new());
+    let sentinel = sentinel_of(&primary);
+    primary.pause();
+    let url = format!("redis+sentinel://{}/orders", sentinel.address());
+    let told = outcome(quorlock_on("arm", &[url], &["-w", "1s"]));
+    let words = format!("primary {}: no answer", primary.address());
+    assert!(told.stdout.contains(&words), "{}", told.stdout);
+}
+
 /// Clients with these sentinels in different orders would use different primaries.
 #[test]
 fn status_warns_of_sentinels_that_name_different_primaries() {
     let _turn = turn::take();
     let primaries = Fleet::start(2);
-    let [one, other] = [0, 1].map(|node| {
-        let port = primaries[node].address().port();
-        let monitor = format!("sentinel monitor orders 127.0.0.1 {port} 1");
-        Server::start_young(&Options::new().into_sentinel().with_line(monitor))
-    });
+    let [one, other] = [0, 1].map(|node| sentinel_of(&primaries[node]));
     let (one, other) = (one.address(), other.address());
     let url = format!("redis+sentinel://{one}/orders?sentinel={other}");
     let told = outcome(quorlock_on("status", &[url], &[]));
