@@ -165,7 +165,7 @@ impl CoreClient {
             self.scratch.clear();
             encode::command(&mut self.scratch, &slots_reply::COMMAND);
             link.session.send(self.locks.cx.now, request, &self.scratch);
-            self.watch(node);
+            link.watch(self.locks.cx.now, &self.config.timing);
         }
     }
 

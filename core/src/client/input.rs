@@ -67,13 +67,13 @@ impl CoreClient {
             self.cut(node, Problem::Server(error));
         } else if found.ready || recovered {
             link.succeed(now, &self.config.timing);
-            self.watch(node);
+            link.watch(now, &self.config.timing);
             if !self.waits_for_map(node) {
                 self.offer_to_locks(node);
             }
             self.want_slots(now);
         } else if link.phase == LinkPhase::Handshake && link.session.needs_nudges() {
-            self.watch(node);
+            link.watch(now, &self.config.timing);
         }
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
@@ -119,7 +119,7 @@ impl CoreClient {
         {
             // the server or the network was slow during the handshake, or the client was paused
             link.ask_for_time(now);
-            self.watch(node);
+            link.watch(now, &self.config.timing);
         }
     }
 }

@@ -27,7 +27,6 @@ use crate::owner::Owner;
 use crate::request::{AcquireRequest, ExtendRequestError, InspectFor, RequestError, UnknownLock};
 use crate::time::{Instant, Ttl};
 use crate::util::random::Random;
-use crate::util::timers::Timers;
 use crate::wire::command::{Command, CommandId, Operation, PING};
 use crate::wire::reply::{Answer, CommandError, ReleaseReply};
 use crate::wire::server_error::ServerError;
@@ -70,7 +69,6 @@ pub struct CoreClient {
     locks: Locks,
     cluster: Cluster,
     links: Vec<Link>,
-    link_timers: Timers,
     /// How many connections were made, to all nodes together.
     connections: u64,
     /// Connections to open, close or probe.
@@ -138,7 +136,6 @@ impl CoreClient {
             locks: Locks::new(Arc::clone(&config), now)?,
             links: config.nodes.iter().map(link).collect(),
             cluster: Cluster::new(),
-            link_timers: Timers::default(),
             connections: 0,
             outputs: VecDeque::new(),
             random: Random::new(!config.seed),
@@ -280,8 +277,7 @@ impl CoreClient {
         {
             link.phase = LinkPhase::Handshake;
             link.session.open(now);
-            let at = link.check_handshake_at(now, &timing);
-            self.link_timers.set(conn.node().index(), at);
+            link.check_at = link.check_handshake_at(now, &timing);
         }
     }
 
@@ -321,11 +317,10 @@ impl CoreClient {
         let is_refused = self.locks.problem(node).is_some_and(|it| it.is_permanent());
         if link.session.is_ready() {
             link.log_in(now);
-            self.watch(node);
+            link.watch(now, &self.config.timing);
         } else if link.phase == LinkPhase::Waiting && is_refused {
             // the server may accept these; if it has another reason to refuse us, the next handshake shows that again
-            let again = link.fail(now, false, &self.config.timing, &mut self.random);
-            self.link_timers.set(node.index(), again);
+            link.fail(now, false, &self.config.timing, &mut self.random);
             self.locks.handle_node(now, node, NodeState::Connecting);
         }
     }
@@ -337,7 +332,7 @@ impl CoreClient {
             && matches!(link.phase, LinkPhase::Handshake | LinkPhase::Stalled)
         {
             link.probe_answered_at = Some(now);
-            self.link_timers.set(conn.node().index(), now);
+            link.check_at = now;
         }
     }
 
@@ -352,10 +347,8 @@ impl CoreClient {
     /// something to poll. The deadline of [`close`](Self::close) counts only after [`poll`](Self::poll) has returned `Sleep`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.locks.advance(now);
-        while let Some(index) = self.link_timers.pop_due(now) {
-            if let Some(node) = NodeId::new(index) {
-                self.on_link_timeout(node);
-            }
+        while let Some(node) = self.most_overdue_link(now) {
+            self.on_link_timeout(node);
         }
         self.locks.handle_timeout(now);
         if self.slots_due().is_some_and(|at| at <= now) {
@@ -520,7 +513,8 @@ impl CoreClient {
         }
         let locks = self.locks.poll_timeout().unwrap_or(Instant::NEVER);
         let slots = self.slots_due().unwrap_or(Instant::NEVER);
-        let first = locks.min(self.link_timers.next()).min(slots);
+        let links = self.links.iter().map(|link| link.check_at);
+        let first = links.fold(locks.min(slots), Instant::min);
         (first != Instant::NEVER).then_some(first)
     }
 
@@ -723,7 +717,7 @@ impl CoreClient {
             self.locks.cx.busy.insert(node);
         }
         if was_idle {
-            self.watch(node);
+            link.watch(now, &self.config.timing);
         }
         Ok(())
     }
@@ -754,9 +748,16 @@ impl CoreClient {
             link.phase = LinkPhase::Connecting;
             link.timeout_reason = None;
             link.connect_ends = self.locks.cx.now + self.config.timing.connect_timeout;
-            self.link_timers.set(node.index(), link.connect_ends);
+            link.check_at = link.connect_ends;
             self.outputs.push_back(Output::Connect(conn));
         }
+    }
+
+    /// The node whose link was due first, if one is due.
+    fn most_overdue_link(&self, now: Instant) -> Option<NodeId> {
+        let times = self.links.iter().map(|link| link.check_at);
+        let (at, index) = times.zip(0..).min()?;
+        NodeId::new(index).filter(|_| at <= now && at != Instant::NEVER)
     }
 
     fn on_link_timeout(&mut self, node: NodeId) {
@@ -769,8 +770,7 @@ impl CoreClient {
         {
             // connect again, because an administrator may have given the user the missing permission
             self.cut(node, problem);
-            self.link_timers.set(node.index(), now);
-            return;
+            return self.connect(node);
         }
         let nudge_at = link.nudge(now);
         let clock_read = self.locks.cx.nodes.clock(node).map(|it| it.at);
@@ -780,25 +780,24 @@ impl CoreClient {
                 let problem = Problem::Disconnected(reason.into());
                 self.cut(node, problem);
             }
-            LinkDuty::LookAt(at) => self.link_timers.set(node.index(), at.min(nudge_at)),
+            LinkDuty::LookAt(at) => link.check_at = at.min(nudge_at),
             LinkDuty::Heartbeat => {
                 // the answer also shows whether the clock of the server has jumped
                 link.ask_for_time(now);
                 // an older command may be pending
                 let since = link.session.waiting_since().unwrap_or(now);
-                let look_at = since + link.first_check(&timing);
-                self.link_timers.set(node.index(), look_at);
+                link.check_at = since + link.first_check(&timing);
                 self.ask_for_membership(node);
             }
             LinkDuty::Probe(next) => {
                 link.probe_at = next;
-                self.link_timers.set(node.index(), next.min(nudge_at));
+                link.check_at = next.min(nudge_at);
                 self.outputs.extend(link.conn.map(Output::Probe));
             }
             LinkDuty::Stalled => {
                 link.phase = LinkPhase::Stalled;
                 // checks the link again at once: it may be time to end the connection as well
-                self.link_timers.set(node.index(), now);
+                link.check_at = now;
                 // the locks go on waiting for a seed, as they do during its handshake
                 if !self.waits_for_map(node) {
                     self.locks.handle_node(now, node, NodeState::Stalled);
@@ -807,17 +806,6 @@ impl CoreClient {
                 self.want_slots(now);
             }
         }
-    }
-
-    /// Makes sure that the client checks the connection when the next answer is overdue, or earlier.
-    fn watch(&mut self, node: NodeId) {
-        let Some(link) = self.links.get(node.index()) else {
-            return;
-        };
-        let look_at = self.locks.cx.now + link.first_check(&self.config.timing);
-        let set = self.link_timers.get(node.index());
-        self.link_timers
-            .set(node.index(), set.map_or(look_at, |at| at.min(look_at)));
     }
 
     /// Ends a connection.
@@ -844,8 +832,7 @@ impl CoreClient {
             *reason = alloc::format!("{name}: {reason}").into();
         }
         let permanent = problem.is_permanent();
-        let again = link.fail(now, permanent, &self.config.timing, &mut self.random);
-        self.link_timers.set(node.index(), again);
+        link.fail(now, permanent, &self.config.timing, &mut self.random);
         let unanswered = link.session.close();
         self.locks.handle_node(now, node, NodeState::Down(problem));
         self.drop_requests(node, unanswered);
@@ -906,7 +893,7 @@ impl CoreClient {
             self.outputs.extend(link.conn.map(Output::Disconnect));
         }
         link.phase = LinkPhase::Shut;
-        self.link_timers.set(node.index(), Instant::NEVER);
+        link.check_at = Instant::NEVER;
         Some(link.session.close())
     }
 }

@@ -71,6 +71,8 @@ pub(crate) struct Link {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) session: Session<NodeRequest>,
     pub(crate) phase: LinkPhase,
+    /// The timer: when the client next asks for the link's [`duty`](Self::duty).
+    pub(crate) check_at: Instant,
     pub(crate) deferred: Deferred,
     /// Whether credentials were set while the handshake was pending. The client logs in with them after it.
     pub(crate) needs_login: bool,
@@ -177,6 +179,7 @@ impl Link {
             asked_for_time: Instant::ORIGIN,
             counted: 0,
             phase: LinkPhase::Waiting,
+            check_at: Instant::NEVER,
             deferred: Deferred::default(),
             needs_login: false,
             credentials_change: false,
@@ -249,14 +252,14 @@ impl Link {
         has_untried || self.credentials_change && self.last_accepted.is_some_and(is_recent)
     }
 
-    /// The connection failed. Returns when to try the next one. If the server refuses us permanently, that is after a long pause.
+    /// The connection failed. Sets the timer for the next one. If the server refuses us permanently, that is after a long pause.
     pub(crate) fn fail(
         &mut self,
         now: Instant,
         permanent: bool,
         timing: &Timing,
         random: &mut Random,
-    ) -> Instant {
+    ) {
         // Only a connection that lasts ends the series of failures. Otherwise the client would connect without a pause to a
         // server that hangs up after each handshake.
         let lasted = self.ready_since + timing.reconnect.longest <= now;
@@ -275,7 +278,7 @@ impl Link {
         } else {
             timing.reconnect.pause(self.failures)
         };
-        now + random.jitter(pause)
+        self.check_at = now + random.jitter(pause);
     }
 
     /// The handshake has succeeded, or the node answers again.
@@ -309,6 +312,11 @@ impl Link {
         } else {
             timing.stall_after
         }
+    }
+
+    /// Makes sure that the client checks the connection when the answer to a new command is overdue, or earlier.
+    pub(crate) fn watch(&mut self, now: Instant, timing: &Timing) {
+        self.check_at = self.check_at.min(now + self.first_check(timing));
     }
 
     /// Sends a `PING` if the server is silent and may have stopped reading. Returns when to call this again.
