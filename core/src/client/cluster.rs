@@ -162,10 +162,10 @@ impl CoreClient {
 
     fn send_cluster_slots(&mut self, node: NodeId, request: NodeRequest) {
         if let Some(link) = self.links.get_mut(node.index()) {
-            self.scratch.clear();
-            encode::command(&mut self.scratch, &slots_reply::COMMAND);
-            link.session.send(self.locks.cx.now, request, &self.scratch);
-            link.watch(self.locks.cx.now, &self.config.timing);
+            let now = self.locks.cx.now;
+            let slots = |out: &mut _| encode::command(out, &slots_reply::COMMAND);
+            link.session.send_with(now, request, slots);
+            link.watch(now, &self.config.timing);
         }
     }
 

@@ -3,7 +3,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
@@ -19,7 +18,6 @@ use crate::token::Fencing;
 use crate::util::random::Random;
 use crate::wire::command::{CommandId, Operation, TIME};
 use crate::wire::key_names::PADDING;
-use crate::wire::replication::Replication;
 use crate::wire::reply::Answer;
 
 /// After the server has answered a probe, the silent connection has this long to answer too, or the client replaces it. That is
@@ -94,10 +92,6 @@ pub(crate) struct Link {
     failures: u32,
     /// When the last handshake was done.
     ready_since: Instant,
-    /// How long the server may delay an answer because it waits for replicas.
-    replicas_take: Duration,
-    /// The encoded commands that count the replicas; empty if no replicas are needed.
-    waits: Vec<(NodeRequest, BytesMut)>,
     /// When the client next tries a second connection, if this one is still silent.
     pub(crate) probe_at: Instant,
     /// When the server last answered on a second connection.
@@ -154,25 +148,13 @@ pub(crate) enum LinkDuty<'a> {
 
 impl Link {
     pub(crate) fn new(node: NodeConfig, endpoint: Option<Endpoint>, config: &Config) -> Self {
-        let replication = config.replication;
-        let mut session = Session::new(node, config.decode_limits()).waiting_for(replication);
+        let mut session =
+            Session::new(node, config.decode_limits()).waiting_for(config.replication);
         session.needs.cluster = endpoint.is_some();
-        let preceding = replication.and_then(Replication::preceding_wait);
-        let waits = [
-            (NodeRequest::Unchecked, preceding),
-            (NodeRequest::Replicas, replication),
-        ];
-        let waits = waits.into_iter().filter_map(|(request, wait)| {
-            let mut command = BytesMut::new();
-            wait?.encode(&mut command);
-            Some((request, command))
-        });
         Self {
             conn: None,
             endpoint,
-            waits: waits.collect(),
             session,
-            replicas_take: replication.map_or(Duration::ZERO, |it| it.timeout),
             probe_at: Instant::ORIGIN,
             probe_answered_at: None,
             nudged: Instant::ORIGIN,
@@ -218,10 +200,22 @@ impl Link {
 
     /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
     pub(crate) fn ask_for_replicas(&mut self, now: Instant) {
-        self.deferred.pending_waits += 1;
-        for (request, command) in &self.waits {
-            self.session.send(now, *request, command);
+        let Some(wait) = self.session.needs.replication else {
+            return;
+        };
+        if let Some(first) = wait.preceding_wait() {
+            self.session
+                .send_with(now, NodeRequest::Unchecked, |out| first.encode(out));
         }
+        self.session
+            .send_with(now, NodeRequest::Replicas, |out| wait.encode(out));
+        self.deferred.pending_waits += 1;
+    }
+
+    /// How long the server may delay an answer because it waits for replicas.
+    fn replica_timeout(&self) -> Duration {
+        let replication = self.session.needs.replication;
+        replication.map_or(Duration::ZERO, |it| it.timeout)
     }
 
     /// Call this before a command that may raise a counter. Before the 16th such command, sends [`PADDING`]: a long member that
@@ -419,7 +413,7 @@ impl Link {
         } else {
             let probe_at = self
                 .probe_at
-                .max(silent_since + timing.stall_after + self.replicas_take);
+                .max(silent_since + timing.stall_after + self.replica_timeout());
             if probe_at > now {
                 return LinkDuty::LookAt(probe_at.min(cut_at));
             }
@@ -452,7 +446,7 @@ impl Link {
         let began = self
             .session
             .answered()
-            .clamp(sent, sent + self.replicas_take);
-        usual.max(began + self.replicas_take + timing.stall_after / 4)
+            .clamp(sent, sent + self.replica_timeout());
+        usual.max(began + self.replica_timeout() + timing.stall_after / 4)
     }
 }

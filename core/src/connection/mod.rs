@@ -157,6 +157,12 @@ impl<T> Session<T> {
         self.expect(now, CommandKind::Command(tag));
     }
 
+    /// Sends the command that `encode` appends.
+    pub(crate) fn send_with(&mut self, now: Instant, tag: T, encode: impl FnOnce(&mut BytesMut)) {
+        encode(&mut self.out);
+        self.expect(now, CommandKind::Command(tag));
+    }
+
     /// Sends an encoded `SUBSCRIBE` or `SSUBSCRIBE` for one channel. The server answers with a push.
     pub fn send_subscribe(&mut self, now: Instant, tag: T, command: &[u8]) {
         self.out.extend_from_slice(command);
