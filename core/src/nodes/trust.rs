@@ -1,15 +1,17 @@
 //! Decides which nodes may vote for new locks: those that show no sign of lost keys or of a wrong clock.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
 
+use super::clock::lower_median;
 use super::id::{NodeId, NodeSet};
 use super::problem::Problem;
 use super::quarantine::{ARMED_KEY, QuarantineCause, QuarantineTerm, RestartCheck, young_for};
-use super::server_info::ServerInfo;
-use super::{Nodes, Trust, put};
+use super::server_info::{RunId, ServerInfo};
+use super::{NodeEntry, Nodes, Trust, put};
 use crate::config::Config;
 use crate::lock::fairness::Fairness;
 use crate::time::Instant;
@@ -65,6 +67,68 @@ impl Nodes {
         (changed, is_new || has_jumped)
     }
 
+    /// The problem if a new connection leads to the server of another node: that server would vote twice, also on renewals. This
+    /// includes nodes that have disconnected lately, because their votes may still count.
+    pub(crate) fn duplicate_server(
+        &self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        info: &ServerInfo,
+    ) -> Option<Problem> {
+        let run_id = info.run_id.filter(|_| !self.connected.contains(node))?;
+        let is_recent = |ended| ended + config.max_ttl.as_duration() > now;
+        let is_connected = |it: &NodeEntry| it.info.is_some() && it.incarnation == Some(run_id);
+        let has_voted = |it: &NodeEntry| {
+            let mut ended = it
+                .former
+                .iter()
+                .copied()
+                .chain(it.incarnation.zip(it.ended));
+            is_connected(it) || ended.any(|(id, at)| id == run_id && is_recent(at))
+        };
+        // `config.nodes` is empty in a cluster, where each key has only one voter
+        let mut all = self.entries.iter().zip(&config.nodes).enumerate();
+        let (_, (same, other)) =
+            all.find(|(index, (it, _))| *index != node.index() && has_voted(it))?;
+        let name = other.name.as_str().into();
+        Some(if is_connected(same) {
+            Problem::SameServer(name)
+        } else {
+            Problem::AddressChanged(name)
+        })
+    }
+
+    /// Records the incarnation of a new connection. If the incarnation has changed, forgets the clock of the old one, and returns
+    /// when its last connection ended. A quarantine for a wrong clock goes on: a promoted replica lacks the keys that have expired
+    /// early on its primary.
+    fn begin_incarnation(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        incarnation: Option<RunId>,
+    ) -> Option<Instant> {
+        let entry = self.entries.get_mut(node.index())?;
+        // a connection without a run id must not make the client forget the server that it knows, or its quarantine
+        if entry
+            .incarnation
+            .is_some_and(|known| incarnation.is_none_or(|it| it == known))
+        {
+            return None;
+        }
+        let ended = entry.incarnation.and(entry.ended);
+        entry.former.extend(entry.incarnation.zip(ended));
+        entry
+            .former
+            .retain(|(_, at)| *at + config.max_ttl.as_duration() > now);
+        entry.incarnation = incarnation;
+        entry.clock = None;
+        entry.is_skewed = false;
+        entry.expire_forced_quarantine(now);
+        ended
+    }
+
     /// Keeps nodes from voting if their clocks differ from the others. Ends that if a majority later agrees with such a
     /// node. Returns the nodes that have changed.
     pub(crate) fn compare_clocks(
@@ -99,6 +163,65 @@ impl Nodes {
             changed.insert(node);
         }
         changed
+    }
+
+    /// The nodes whose clocks differ by more than `most` from the median of all clocks, and by how much. Returns each node only
+    /// once for each incarnation of its server, unless other clocks have cleared it since.
+    fn take_skewed(&mut self, most: Duration) -> Vec<(NodeId, Duration)> {
+        let connected = self.connected;
+        let mut clocks: Vec<_> = connected
+            .iter()
+            .filter_map(|node| self.clock(node).copied())
+            .collect();
+        let Some(middle) = lower_median(&mut clocks) else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for node in connected {
+            if let Some(entry) = self.entries.get_mut(node.index())
+                && let Some(clock) = &entry.clock
+                && !entry.is_skewed
+                && clock.skew(&middle) > most
+            {
+                entry.is_skewed = true;
+                found.push((node, clock.skew(&middle)));
+            }
+        }
+        found
+    }
+
+    /// The nodes that do not vote only because their clocks differ from those that are known so far.
+    pub(crate) fn with_suspect_clocks(&self) -> NodeSet {
+        self.filter(self.connected, |it| it.suspect_clock.is_some())
+    }
+
+    /// The nodes whose clocks seemed wrong, but differ by at most `most` from those of a majority. Forgets that they seemed wrong.
+    /// Of only two clocks, [`take_skewed`](Self::take_skewed) suspects the one that is ahead, although the other one may be slow.
+    fn take_cleared_clocks(&mut self, most: Duration) -> NodeSet {
+        let entry = |node: NodeId| self.entries.get(node.index());
+        let witness = |node| {
+            let entry = entry(node)?;
+            // a clock that has jumped proves nothing
+            let unsuspected = entry.clock.filter(|_| entry.forced_quarantine.is_none());
+            unsuspected.or(entry.suspect_clock)
+        };
+        let is_cleared = |node: &NodeId| {
+            entry(*node)
+                .and_then(|it| it.suspect_clock)
+                .is_some_and(|own| {
+                    let clocks = self.connected.iter().filter_map(witness);
+                    2 * clocks.filter(|it| own.skew(it) <= most).count() > self.members.len()
+                })
+        };
+        let cleared: NodeSet = self.connected.iter().filter(is_cleared).collect();
+        for node in cleared {
+            if let Some(entry) = self.entries.get_mut(node.index()) {
+                entry.is_skewed = false;
+                entry.forced_quarantine = None;
+                entry.suspect_clock = None;
+            }
+        }
+        cleared
     }
 
     /// Lets a node vote if its server can't have lost the keys of locks that are still held.
@@ -243,6 +366,18 @@ impl Nodes {
     fn quarantine_by_clock(&mut self, node: NodeId, term: QuarantineTerm) {
         self.force_quarantine(node, term);
         self.quarantine(node, term);
+    }
+
+    /// Notes a quarantine that goes on even if the node passes the restart check.
+    fn force_quarantine(&mut self, node: NodeId, term: QuarantineTerm) {
+        if let Some(entry) = self.entries.get_mut(node.index()) {
+            // the clocks of other nodes can end this quarantine early, unless it has a second cause
+            let may_end_early = matches!(term.cause, QuarantineCause::ClockApart(_))
+                && (entry.forced_quarantine.is_none() || entry.suspect_clock.is_some());
+            let first = entry.suspect_clock.or(entry.clock);
+            entry.suspect_clock = first.filter(|_| may_end_early);
+            entry.forced_quarantine = Some(term);
+        }
     }
 
     /// Keeps a node from voting for this term, or for longer if it is already in quarantine. An excluded node stays excluded.
