@@ -667,12 +667,11 @@ impl Locks {
 
     /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
-        let timeout = match done_until {
-            // `Config::release_timeout` includes the time for replicas. A mark uses the plain setting, because a longer
-            // wait could accept an answer after the mark has expired. `mark_done` extends the wait as far as is safe.
-            Some(_) => self.cx.config.timing.release_timeout,
-            None => self.cx.config.release_timeout(),
-        };
+        let mut timeout = self.cx.config.timing.release_timeout;
+        // A mark gets no time for replicas here, because it might expire meanwhile. `mark_done` waits as long as is safe.
+        if let (Some(replication), None) = (self.cx.config.replication, done_until) {
+            timeout = timeout.max(replication.longest_delay());
+        }
         let report_by = report.then(|| self.cx.now + timeout);
         let mut was_too_late = false;
         let ended = self.table.with(id, |lock| match lock {

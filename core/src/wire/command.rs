@@ -299,7 +299,7 @@ impl Command {
             || !may_read_info
             || releases.iter().any(|it| has_brace(it.keys.first()));
         let channels = if names_channels { count } else { 0 };
-        script::RELEASE.begin_call(false, count, count + channels, out);
+        begin_call(script::RELEASE, false, count, count + channels, out);
         for release in releases {
             encode::bulk(out, release.keys.first());
         }
@@ -329,7 +329,7 @@ impl Command {
                 self.encode_claim(claim, script, node, out);
             }
             Instruction::Arm => {
-                script::ARM.begin_call(self.use_eval, 1, 2, out);
+                begin_call(script::ARM, self.use_eval, 1, 2, out);
                 encode::bulk(out, ARMED_KEY);
                 encode::bulk(out, node.incarnation.as_ref().map_or(&[], RunId::as_bytes));
                 encode::bulk_integer(out, i64::from(node.max_ttl.as_millis()));
@@ -452,7 +452,7 @@ impl Command {
 
     /// Appends the start of a call, including the keys of the lock.
     fn begin(&self, script: Script, keys: usize, arguments: usize, out: &mut BytesMut) {
-        script.begin_call(self.use_eval, keys, arguments, out);
+        begin_call(script, self.use_eval, keys, arguments, out);
         for key in self.keys.iter() {
             encode::bulk(out, key);
         }
@@ -474,6 +474,20 @@ impl NodeOptions {
 
 pub(crate) fn integer_of(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+/// Appends the start of a call of a script, up to the number of keys. The caller must then append `keys` keys and `arguments`
+/// arguments. `use_eval` sends the text instead of the digest.
+fn begin_call(script: Script, use_eval: bool, keys: usize, arguments: usize, out: &mut BytesMut) {
+    encode::array(out, 3 + keys + arguments);
+    if use_eval {
+        encode::bulk(out, b"EVAL");
+        encode::bulk(out, script.text.as_bytes());
+    } else {
+        encode::bulk(out, b"EVALSHA");
+        encode::bulk(out, script.sha.as_bytes());
+    }
+    encode::bulk_integer(out, i64::try_from(keys).unwrap_or(1));
 }
 
 /// Writes a number in decimal, at the end of `room`.

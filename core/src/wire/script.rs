@@ -3,9 +3,6 @@
 //! Each script is a file in this directory. Its first lines describe the keys, the arguments and the answers. You can run it with
 //! `redis-cli --eval`. The scripts that grant a lock need the text of `claim.lua` before their own.
 
-use bytes::BytesMut;
-use quorlock_resp::encode;
-
 /// A script: its text for `EVAL` and `SCRIPT LOAD`, and its SHA-1 digest for `EVALSHA`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Script {
@@ -13,28 +10,6 @@ pub struct Script {
     pub sha: &'static str,
     /// The Lua source.
     pub text: &'static str,
-}
-
-impl Script {
-    /// Appends the start of a call, up to the number of keys. The caller must then append `keys` keys and `arguments` arguments.
-    /// `use_eval` sends the text instead of the digest.
-    pub(crate) fn begin_call(
-        &self,
-        use_eval: bool,
-        keys: usize,
-        arguments: usize,
-        out: &mut BytesMut,
-    ) {
-        encode::array(out, 3 + keys + arguments);
-        if use_eval {
-            encode::bulk(out, b"EVAL");
-            encode::bulk(out, self.text.as_bytes());
-        } else {
-            encode::bulk(out, b"EVALSHA");
-            encode::bulk(out, self.sha.as_bytes());
-        }
-        encode::bulk_integer(out, i64::try_from(keys).unwrap_or(1));
-    }
 }
 
 /// Takes locks that are free, all of them or none.
