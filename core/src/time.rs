@@ -87,7 +87,8 @@ impl AddAssign<Duration> for Instant {
     }
 }
 
-fn nanos(span: Duration) -> u64 {
+/// The span in nanoseconds, but at most `u64::MAX`.
+pub(crate) fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 

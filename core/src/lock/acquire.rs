@@ -411,10 +411,9 @@ impl Acquisition {
             },
             None => Instruction::Acquire(claim),
         };
-        cx.send(Command {
-            asking: round.redirects.asking,
-            ..Command::new((self.id, self.attempt), to, keys, instruction).with_eval(use_eval)
-        });
+        let command = Command::new((self.id, self.attempt), to, keys, instruction);
+        let asking = round.redirects.asking;
+        cx.send(command.with_eval(use_eval).with_asking(asking));
     }
 
     /// Asks nodes without a script if that is possible, and returns these nodes.

@@ -716,14 +716,7 @@ impl Lease {
         let deadline = cx.round_end(self.ttl);
         let until = cx.window(cx.now, deadline).until;
         self.window.until = self.window.until.max(until);
-        let claim = Claim {
-            owner: cx.owner(self.owner),
-            ttl: self.ttl,
-            token: None,
-            allows_any_lead: false,
-            deadline,
-            queue: None,
-        };
+        let claim = Claim::new(cx.owner(self.owner), self.ttl, deadline);
         self.send(cx, Instruction::Repair(claim), nodes, use_eval);
     }
 
@@ -896,15 +889,10 @@ impl Lease {
     }
 
     fn send(&self, cx: &mut Context, instruction: Instruction, to: NodeSet, use_eval: bool) {
-        let keys = self.keys.clone();
-        cx.send(Command {
-            asking: self
-                .upkeep
-                .renewal
-                .as_ref()
-                .is_some_and(|it| it.redirects.asking),
-            ..Command::new((self.id, self.attempt), to, keys, instruction).with_eval(use_eval)
-        });
+        let renewal = self.upkeep.renewal.as_ref();
+        let asking = renewal.is_some_and(|it| it.redirects.asking);
+        let command = Command::new((self.id, self.attempt), to, self.keys.clone(), instruction);
+        cx.send(command.with_eval(use_eval).with_asking(asking));
     }
 }
 

@@ -91,14 +91,8 @@ impl NextOwner {
         nodes: NodeSet,
     ) -> Option<(Instruction, NodeSet)> {
         let nodes = nodes.difference(self.only_delete);
-        let to = Claim {
-            owner: self.owner,
-            ttl: Ttl::nearest(self.until.duration_since(now).max(self.shortest)),
-            token: None,
-            allows_any_lead: false,
-            deadline: self.until,
-            queue: None,
-        };
+        let ttl = Ttl::nearest(self.until.duration_since(now).max(self.shortest));
+        let to = Claim::new(self.owner, ttl, self.until);
         let adopts = !self.is_mark();
         (self.until > now && !nodes.is_empty())
             .then_some((Instruction::HandOver { from, to, adopts }, nodes))

@@ -192,9 +192,10 @@ impl PendingRelease {
         let to = self.note_sent(now, nodes);
         let successor = self.successor.take().map(|it| *it);
         let use_eval = use_eval || self.sends_script;
-        let command = |sender, to, instruction| Command {
-            asking: self.redirects.asking,
-            ..Command::new((sender, 0), to, self.keys.clone(), instruction).with_eval(use_eval)
+        let command = |sender, to, instruction| {
+            Command::new((sender, 0), to, self.keys.clone(), instruction)
+                .with_eval(use_eval)
+                .with_asking(self.redirects.asking)
         };
         let mut delete_on = to;
         if let Some(next) = &self.next_owner

@@ -154,12 +154,9 @@ impl Round {
     /// What a node is asked for in this round.
     pub(crate) const fn claim(&self, ttl: Ttl, queue: Option<FairQueue>) -> Claim {
         Claim {
-            owner: self.owner,
-            ttl,
             token: self.token,
-            allows_any_lead: false,
-            deadline: self.ends,
             queue,
+            ..Claim::new(self.owner, ttl, self.ends)
         }
     }
 

@@ -125,10 +125,8 @@ impl Inspections {
             return false;
         }
         inspection.pending = to.node.into();
-        cx.send(Command {
-            asking: to.asking,
-            ..command(id, to.node.into(), inspection.keys.clone())
-        });
+        let command = command(id, to.node.into(), inspection.keys.clone());
+        cx.send(command.with_asking(to.asking));
         true
     }
 

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use crate::time::nanos;
+
 /// `SplitMix64`. Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators" (2014). It is good enough to spread
 /// retries, and is never used for secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,15 +24,13 @@ impl Random {
 
     /// A random time from zero to `span`.
     pub(crate) fn up_to(&mut self, span: Duration) -> Duration {
-        let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.next() % nanos.saturating_add(1))
+        Duration::from_nanos(self.next() % nanos(span).saturating_add(1))
     }
 
     /// A random time from `span / 2` to `span`.
     pub(crate) fn jitter(&mut self, span: Duration) -> Duration {
-        let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        let half = nanos / 2;
-        Duration::from_nanos(half.saturating_add(self.next() % (nanos - half).max(1)))
+        let (whole, half) = (nanos(span), nanos(span) / 2);
+        Duration::from_nanos(half.saturating_add(self.next() % (whole - half).max(1)))
     }
 }
 

@@ -139,6 +139,20 @@ pub struct Claim {
     pub queue: Option<FairQueue>,
 }
 
+impl Claim {
+    /// A claim without a token, and without a place in a fair queue.
+    pub(crate) const fn new(owner: Owner, ttl: Ttl, deadline: Instant) -> Self {
+        Self {
+            owner,
+            ttl,
+            token: None,
+            allows_any_lead: false,
+            deadline,
+            queue: None,
+        }
+    }
+}
+
 /// The kinds of [`Instruction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
@@ -258,6 +272,12 @@ impl Command {
     /// Sets [`use_eval`](Self::use_eval), and notes that in the id.
     pub(crate) const fn with_eval(mut self, use_eval: bool) -> Self {
         (self.use_eval, self.id.was_eval) = (use_eval, use_eval);
+        self
+    }
+
+    /// Sets [`asking`](Self::asking).
+    pub(crate) const fn with_asking(mut self, asking: bool) -> Self {
+        self.asking = asking;
         self
     }
 
