@@ -274,8 +274,8 @@ impl Acquisition {
             .last_round
             .as_ref()
             .filter(|_| history.immediate_retries > 0);
-        // An immediate retry keeps the `first_started` of the lost round, because `token_lead` measures from that time. The validity
-        // still starts with the new round.
+        // An immediate retry keeps the start of the first round, from which `token_lead` counts. The lease counts from the new
+        // round.
         let first_started = retried.map_or(cx.now, |round| round.split.first_started);
         if !cx.capacity()(group) {
             // Locks get capacity in the order of `rank`. An immediate retry uses the time at which its request arrived, so that
@@ -457,8 +457,8 @@ impl Acquisition {
         answer: RoundAnswer,
     ) -> Next {
         if matches!(answer, RoundAnswer::Set(Ok(false))) {
-            // `SET` has failed, but its `ZADD` may still succeed. If that reply comes after the round, it looks like a grant, and
-            // `deleted_key` would conclude that the holder's key was deleted by hand. So forget that this node had a holder.
+            // `SET` has failed, but a late reply to its `ZADD` would look like a grant. The lock would then conclude that the
+            // holder's key was deleted by hand. So forget the holder on this node.
             self.forget_holder_on(node.into());
         }
         let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
@@ -467,8 +467,7 @@ impl Acquisition {
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, command, answer),
         };
         let has_failed = match answer {
-            // A success counts only if the node is still in `needs_no_script`. It may have left since we asked, by permanently
-            // refusing a `TIME` of any lock. Then we ask it by script.
+            // If the node has permanently refused a command since we asked, its success does not count, and we ask it by script.
             Ok(is_done) => !is_done || !cx.nodes.needs_no_script.contains(node),
             Err(ref error) => matches!(error, CommandError::Refused(_)),
         };
@@ -806,8 +805,8 @@ impl Acquisition {
             // the waiter may be too far away to win any round, so it must not hold up the others for longer
             places.forget_lateness();
         }
-        // A very slow node is still stalled when its refusal arrives, so a retry may find no quorum. Then the round after the
-        // pause counts as the retry, and keeps the lead of the token. That does not hold after a longer outage.
+        // A very slow node may still be stalled when we retry, so that the retry finds no quorum. Then the round after the pause
+        // counts as the retry, and keeps the lead of the token. That holds for one `round_timeout` at most.
         let postpones_retry = round.asked.is_empty()
             && cx.now < round.split.first_started + cx.config.timing.round_timeout
             && cx.lacks_quorum(&self.request.keys);
@@ -891,9 +890,9 @@ impl Acquisition {
         let mut round = pending;
         round.expire();
         self.release_round(cx, &round, false);
-        // Choose the round that the error describes. Normally it is this one, with silent nodes counted as failed. If it is
-        // younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is no
-        // previous round and this one `was_short`, use this one, but do not count its silent nodes as failed.
+        // Choose the round that the error describes. Usually it is this one, and silent nodes count as failed. But if it is
+        // younger than `stall_after`, they may not have had time to answer, so use the previous round. If there is none and this
+        // one was short, do not blame silent nodes.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -1033,8 +1032,8 @@ impl Acquisition {
             round.granted.remove(node);
             round.count(node, Vote::Failed);
         }
-        // `choose_nodes` asks further nodes only if `trusted` is a quorum, because only then have their clocks been compared with
-        // others. `trusted` has the eligible nodes, and those that we have asked and that have only stalled since.
+        // Ask more nodes only if a quorum is trusted, because only then has the client compared their clocks. A node that has
+        // stalled after we asked it is still trusted.
         let stalled = round.asked.intersection(cx.nodes.connected).iter();
         let stalled = stalled.filter(|it| !cx.nodes.is_distrusted(*it));
         let trusted = cx.nodes.eligible.union(stalled.collect());

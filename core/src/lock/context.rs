@@ -204,9 +204,8 @@ impl Context {
         }
     }
 
-    /// Acquires may use half of [`Limits::in_flight`](crate::Limits): a quarter for unsent commands, and about a quarter for
-    /// unanswered ones. Returns that quarter. A new round waits while this many commands are unsent, unless it follows a handover
-    /// or keeps its grants.
+    /// A quarter of [`Limits::in_flight`](crate::Limits). A new round waits while this many commands are unsent, unless it
+    /// follows a handover or keeps its grants. About as many acquires may be unanswered, so acquires use half of the limit.
     pub(crate) fn max_unsent(&self) -> usize {
         self.config.limits.in_flight / 4
     }

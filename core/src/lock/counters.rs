@@ -45,10 +45,9 @@ impl Counters {
         self.highest = self.highest.max(counter);
     }
 
-    /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
-    /// counter instead. It ignores only a counter that is far ahead of the clocks, and only in two cases. Either the token of the
-    /// `pending` round already exceeds the `high_counter`. Or there is no such round or no `high_counter`, and we have lowered
-    /// our token since the last pause.
+    /// A node has refused our token. Notes its counter, so that the next token exceeds it, and returns true. But a counter that
+    /// is far ahead of the clocks is ignored if the token of the `pending` round already exceeds the `high_counter`. Without such
+    /// a round or a `high_counter`, it is ignored if we have lowered our token since the last pause.
     pub(super) fn raise_or_ignore(
         &mut self,
         cx: &Context,
@@ -102,11 +101,10 @@ impl Counters {
         target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
     }
 
-    /// The counter that the next token must exceed when counters are far ahead of the clocks. `None` unless at least two nodes
-    /// have such counters, and no quorum is possible without these nodes. The token must exceed enough counters for a quorum
-    /// (`must_exceed`). This function ignores a counter that is more than [`longest_lead`] above `must_exceed`, because it may
-    /// come from one faulty node. Nodes that are down count as usable here: otherwise a short outage would spread the high counters
-    /// of a minority, and tokens would fall if the nodes lost them later.
+    /// The counter that the next token must exceed if two or more counters are far ahead of the clocks, and every quorum has one
+    /// of them. It is high enough for a quorum. A counter that is more than [`longest_lead`] above that is ignored, because its
+    /// node may be faulty. Nodes that are down count as usable. Otherwise a short outage would spread the high counters of a
+    /// minority, and tokens would fall if the nodes lost them later.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);

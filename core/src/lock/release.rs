@@ -62,8 +62,8 @@ pub(crate) struct PendingRelease {
     in_doubt: NodeSet,
     /// Nodes that get a mark, but did not have our key when the release began.
     lacked_key: NodeSet,
-    /// Nodes on which this release may run before our acquire, because we sent it before `window` ended. If the acquire may still
-    /// wait on an old connection to such a node, the client sends the release again when `window` ends.
+    /// Nodes that got this release while our acquire could still arrive on an old connection. They may need the release again
+    /// when `window` ends.
     may_overtake: NodeSet,
     /// Each node gets the text of the script, not only its digest.
     pub(super) sends_script: bool,
@@ -97,8 +97,8 @@ pub(crate) struct ReportTo {
     pub(crate) had_lost: bool,
     /// A timeout at this time or later reports the release, even if answers are missing.
     pub(crate) report_by: Instant,
-    /// From this time on, the release waits for no further answer. Usually only the timeout sets it: after a pause of the
-    /// process, the first answer comes late, and the others still lie unread.
+    /// When the release stops waiting for answers. Usually the timeout sets this. A late answer does not, because after a pause
+    /// of the process more answers may lie unread.
     pub(crate) waits_until: Instant,
 }
 
@@ -419,9 +419,9 @@ impl PendingRelease {
         Some(verdict)
     }
 
-    /// Call this only while many releases are pending. If no caller waits and fewer than a quorum of nodes still need the
-    /// release, stops repeating it on nodes that have not granted the lock. `Closed` will report these nodes as `unconfirmed`,
-    /// because they may still have our key. It also reports the nodes that were left out of a mark.
+    /// Sheds load while many releases are pending. If no caller waits and only a minority still needs the release, stops
+    /// repeating it on nodes that have not granted the lock. `Closed` reports these nodes as `unconfirmed`, and also those that
+    /// got no mark.
     pub(crate) fn give_up_on_minority(&mut self, nodes: &mut Nodes) {
         let doubtful = self.report(self.retrying).unknown;
         if self.report_to.is_none() && self.outstanding().len() < self.needed {

@@ -37,13 +37,12 @@ pub(crate) struct Round {
     pub(crate) token_too_low: NodeSet,
     /// Contended nodes that have since reported that the lock is free.
     pub(crate) freed: NodeSet,
-    /// Nodes that answered while they were not voters of this round, even if they have redirected it since. If they become voters,
-    /// they are asked again.
+    /// Nodes that have answered while the slot was on another node. If the slot comes back, the round asks them again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) asked_with_set: NodeSet,
-    /// Those of the `asked_with_set` nodes that were not sent the `SET` after all. They stay in `asked`, because they may have got
-    /// the `ZADD`: if they were asked again, its reply would count as a grant.
+    /// Nodes whose `SET` was never sent. Their `ZADD` may have been sent, and its reply would look like a grant. So they stay in
+    /// `asked`, and the round does not ask them again.
     pub(crate) not_sent: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_twice: NodeSet,
@@ -160,9 +159,9 @@ impl Round {
         }
     }
 
-    /// Returns the voters to ask now: those in `eligible` that were not asked yet and have not `refused`. Returns none while all
-    /// of `eligible` is less than a quorum. The round keeps waiting for them, and for the `connecting` voters. Other voters that
-    /// were not asked count as failed.
+    /// Returns the voters to ask now: those that are `eligible`, were not asked yet, and have not `refused`. It returns none
+    /// until a quorum is eligible; the round waits for these voters, and for the `connecting` ones. Other voters that were not
+    /// asked count as failed.
     ///
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.

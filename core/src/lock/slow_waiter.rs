@@ -67,7 +67,7 @@ impl LateAnswers {
         let rank = rank.filter(|_| !is_first_time)?;
         let took = cx.now.duration_since(started);
         let delay = took.min(cx.config.timing.round_timeout) * ROUND_TRIPS;
-        // use this node's clock: `server_us` ignores stalled nodes, so it may be `None`
+        // use this node's clock: `queue_time` ignores stalled nodes, so it may have no time
         let new_rank = cx.nodes.clock(node)?.at_least(cx.now + delay);
         self.former_rank.get_or_insert(rank);
         Some(new_rank)

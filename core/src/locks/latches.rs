@@ -66,9 +66,8 @@ impl Latches {
                 self.waiters.remove(&(key.clone(), lock.waits_since, id));
             }
         }
-        // Now and then, the oldest waiter takes those of its latches that are free, even if it can't get all, and then pauses.
-        // That keeps our other waiters off these keys, so other clients can get them, and its missing latches may become free.
-        // Otherwise a busy client would starve this waiter and the other clients.
+        // Now and then, the oldest waiter reserves those of its latches that are free, and pauses. Our other waiters then leave
+        // these keys alone. Otherwise a busy client would starve this waiter and other clients.
         let one_in = u64::from(cx.config.max_handovers) + 1;
         let reserves = found.lease.is_some() && cx.random.next().is_multiple_of(one_in);
         // A rival needs the nodes that a lost round gives back. If the next waiter took them at once, no client might ever win.

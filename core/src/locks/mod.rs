@@ -370,7 +370,8 @@ impl Locks {
         let was_trusted = !self.cx.nodes.is_distrusted(node);
         let was_inexact = self.cx.nodes.has_inexact_clock(&self.cx.config, node);
         if self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
-            // Only the first jump counts: if a clock is too fast, the answers to these renewals show the next one.
+            // Renew only after the first jump. If a clock is too fast, each renewal would show a new jump, and cause another
+            // renewal.
             if was_trusted {
                 self.table.renew_all(self.cx.now);
             }

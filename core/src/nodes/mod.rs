@@ -119,8 +119,8 @@ struct NodeEntry {
     /// A quarantine that goes on even if the node passes the restart check. Either the node's clock is wrong, or another server
     /// was at its address before.
     forced_quarantine: Option<QuarantineTerm>,
-    /// A copy of the clock from when it first seemed wrong; `None` unless that is the only cause of the forced quarantine. The client
-    /// compares this copy with other clocks, because correcting the clock does not bring back keys that expired early.
+    /// The clock as it was when it first seemed wrong; `None` if the forced quarantine has another cause. Other clocks must agree
+    /// with this copy to end the quarantine early, because a corrected clock brings no expired keys back.
     suspect_clock: Option<ServerClock>,
 }
 

@@ -60,9 +60,9 @@ impl Nodes {
             None => self.check_restart(now, config, node, &info, commands),
         }
         let changed = self.compare_clocks(now, config, commands);
-        // A restarted or replaced server may lack our keys. So may a single node, which may have been a replica while we were
-        // disconnected. Both rules skip clusters: a new primary there is a different node, and a restarted node may have stale
-        // copies of keys that have moved.
+        // Our keys may be gone if the server has changed. A single node may also have been a replica while we were disconnected.
+        // Neither applies in a cluster: a new primary is another node there, and a restarted node may have old copies of keys
+        // that have moved.
         let is_new = (replaced.is_some() || self.members.len() == 1) && config.cluster.is_none();
         (changed, is_new || has_jumped)
     }
