@@ -139,14 +139,18 @@ impl Target {
         let explain =
             |why: &str| format!("primary {primary}: {why} (sentinel {sentinel} has named it)");
         let on_step = |reason: &str| on_step(&explain(reason));
+        // if this primary fails, the next address of the sentinel's name may know another one
+        let mut rotation = lookups.rotation(&sentinel);
         // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
         let connecting = connect(runtime, lookups, &primary, CHANGE_SENTINELS, &on_step);
         let connected = match select(pin!(connecting), pin!(watch.moved())).await {
             Either::Left((connected, _)) => connected,
-            Either::Right((moved, _)) => return Err(moved),
+            Either::Right((moved, _)) => {
+                rotation.has_failed = false;
+                return Err(moved);
+            }
         };
-        let (stream, rotation) =
-            connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
+        let (stream, _) = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
         let moved = Box::pin(async move { watch.moved().await });
         Ok((stream, rotation, Some((primary, moved))))
     }
@@ -245,17 +249,6 @@ impl NewestPrimary {
             newest.endpoint.clone_from(&chosen.endpoint);
             newest.epoch = chosen.epoch.or(newest.epoch);
         }
-    }
-
-    /// Notes that the client stays with this primary. If the sentinels were set up anew, it gets their lower epoch.
-    fn keep(&self, ours: &mut NamedPrimary) {
-        if let Some((newest, _)) = &*locked(&self.answer)
-            && newest.endpoint == ours.endpoint
-        {
-            ours.epoch = ours.epoch.min(newest.epoch);
-        }
-        // a stale answer may have replaced ours while the other sentinels were silent
-        self.choose(ours);
     }
 
     /// `None` if no sentinel has answered so far.
@@ -459,17 +452,24 @@ impl PrimaryWatch {
                 }
             };
             self.failing.remove(&place);
-            self.named.insert(place, named.clone());
+            let former = self.named.insert(place, named.clone());
             let is_better = rank(&named, &self.named) > rank(&self.primary, &self.named);
             let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
             if is_ours(&named) {
                 is_given_up = false;
+                // A sentinel lowers its epoch only if it was set up anew. If it has always had a lower one, it has missed a failback.
+                let is_set_up_anew =
+                    former.is_some_and(|it| had_named_ours && named.epoch < it.epoch);
+                if is_set_up_anew || named.epoch > self.primary.epoch {
+                    self.primary.epoch = named.epoch;
+                }
             } else if is_better || had_named_ours || is_reset {
                 self.newest.choose(&named);
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
             }
-            self.newest.keep(&mut self.primary);
+            // a stale answer may have replaced ours while the other sentinels were silent
+            self.newest.choose(&self.primary);
         }
         pending().await
     }
@@ -509,6 +509,8 @@ impl SentinelListener {
             Err(error) => Err(io::Error::other(explain(error))),
         };
         mem::take(&mut self.rotation).has_failed = checked.is_err();
+        // do not wait for news from a stale sentinel: the next address of its name may know the newest primary
+        self.connection.take_if(|_| checked.is_err());
         checked
     }
 
@@ -670,24 +672,6 @@ mod tests {
             };
             assert_eq!(watch.moved().now_or_never().is_some(), moves, "{case}");
         }
-    }
-
-    /// The sentinels are set up anew while the client stays connected to the primary of epoch 5.
-    #[test]
-    fn a_connection_does_not_keep_an_old_epoch_alive() {
-        let (newest, start) = (NewestPrimary::default(), Instant::now());
-        let named = |port, epoch| NamedPrimary {
-            endpoint: Endpoint::new("primary", port),
-            epoch: Some(epoch),
-        };
-        let mut ours = named(1, 5);
-        for (second, epoch) in [(0, 5), (10, 0), (20, 0), (30, 0), (40, 0)] {
-            let now = start + Duration::from_secs(second);
-            assert!(newest.check(named(1, epoch), now).is_ok());
-            newest.keep(&mut ours);
-        }
-        let failover = newest.check(named(2, 1), start + Duration::from_secs(41));
-        assert!(failover.is_ok(), "{failover:?}");
     }
 
     #[test]

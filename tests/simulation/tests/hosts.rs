@@ -2299,6 +2299,8 @@ fn a_late_mark_that_finds_a_mark_is_not_repeated() {
 mod changes;
 #[path = "hosts/events.rs"]
 mod events;
+#[path = "hosts/sentinels.rs"]
+mod sentinels;
 
 /// Each worker gets one node. If both waited for the frozen one, each would always find the key of the other.
 #[test]
