@@ -79,6 +79,8 @@ impl CoreClient {
             let Some(to) = self.find(to) else {
                 let error = CommandError::NotSent(Problem::TooManyPrimaries);
                 self.fail_command(node, command, error);
+                // the new primary may replace another one, and the next map then makes room for it
+                self.want_slots(self.locks.cx.now);
                 continue;
             };
             let (now, config) = (self.locks.cx.now, &self.config);

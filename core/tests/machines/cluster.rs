@@ -2194,3 +2194,51 @@ fn an_inspection_ends_if_two_nodes_redirect_it_to_each_other() {
     let moving = CommandError::NotSent(Problem::Moving);
     assert_eq!(found.nodes, [(world.node("a"), Err(moving))]);
 }
+
+/// The map of a cluster with this many primaries. `last` has most slots, with that of `foo`.
+fn map_of_many(count: u16, last: &str) -> String {
+    let names: Vec<_> = (1..count).map(|index| format!("h{index}")).collect();
+    let ranges = (0..).zip(&names).map(|(slot, name)| (slot, slot, &**name));
+    World::slots(
+        &ranges
+            .chain([(count - 1, 16_383, last)])
+            .collect::<Vec<_>>(),
+    )
+}
+
+/// A client that is connected to all primaries of [`map_of_many`], at 2 s. `foo` is on `b`.
+fn connected_to_many(count: u16) -> World {
+    let mut world = World::new(&["b"]);
+    let map = map_of_many(count, "b");
+    run_during(&mut world, 0..2_000, |_| Some(map.clone()));
+    assert_eq!(world.client.nodes().len(), usize::from(count));
+    world.to(2_000);
+    world.events();
+    world
+}
+
+/// After `CLUSTER FAILOVER`, `b` is a replica of `c`. It keeps its connections, and redirects.
+#[test]
+fn a_client_with_the_most_primaries_follows_a_planned_failover() {
+    for count in [63, 64] {
+        let mut world = connected_to_many(count);
+        let map = map_of_many(count, "c");
+        for second in 2..90 {
+            let lock = world.acquire("foo", Wait::Try);
+            if world.find("b").is_some() && world.sent("b").contains("foo") {
+                world.receive("b", &World::moved("c"));
+            }
+            let during = second * 1_000..(second + 1) * 1_000;
+            run_during(&mut world, during, |_| Some(map.clone()));
+            world.client.cancel(world.now, lock);
+            if world.find("c").is_some() {
+                break;
+            }
+        }
+        assert!(
+            world.find("c").is_some(),
+            "{count}: {:?}",
+            world.events().last()
+        );
+    }
+}
