@@ -537,7 +537,8 @@ impl Context {
             let (connected, members) = (self.nodes.connected, self.nodes.members);
             let voters = map.group(release.keys.first(), connected, members).voters;
             release.redirects = Redirects::NONE;
-            if release.targets != voters {
+            // the client may have dropped all nodes, to make room for new ones
+            if release.targets != voters && !voters.is_empty() {
                 release.retarget(voters);
                 self.send_release(id);
             }

@@ -2242,3 +2242,79 @@ fn a_client_with_the_most_primaries_follows_a_planned_failover() {
         );
     }
 }
+
+/// Each attempt to connect fails at once, until this time.
+fn without_network(world: &mut World, until: u64) {
+    while let Some(due) = world.client.poll_timeout().filter(|it| *it < at(until)) {
+        world.now = world.now.max(due);
+        world.client.handle_timeout(world.now);
+        for node in world.client.nodes() {
+            let host = world.client.endpoint(node).unwrap().host.to_string();
+            world.break_off(&host);
+        }
+    }
+}
+
+/// The network of the client is down for 3 s, just when it releases. The lock is valid for 10 s.
+#[test]
+fn a_release_outlasts_an_outage_of_the_most_primaries() {
+    for count in [63, 64] {
+        let mut world = connected_to_many(count);
+        let lock = hold(&mut world);
+        world.events();
+        let names = (1..count).map(|index| format!("h{index}"));
+        for name in names.chain(["b".to_owned()]) {
+            world.break_off(&name);
+        }
+        world.client.release(world.now, lock).unwrap();
+        without_network(&mut world, 5_000);
+        let verdict = world.events().into_iter().find_map(|event| match event {
+            Event::Released(released) => Some(released.verdict),
+            _ => None,
+        });
+        assert!(
+            matches!(verdict, Some(Verdict::Unverified { .. })),
+            "{count}: {verdict:?}"
+        );
+    }
+}
+
+/// As above, with a job. The lock is still valid when the network is back.
+#[test]
+fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
+    for count in [63, 64] {
+        let mut world = connected_to_many(count);
+        let lock = hold(&mut world);
+        world
+            .client
+            .finish(world.now, lock, millis(60_000))
+            .unwrap();
+        assert!(world.sent("b").contains(script::HANDOVER.sha));
+        let names = (1..count).map(|index| format!("h{index}"));
+        for name in names.chain(["b".to_owned()]) {
+            world.break_off(&name);
+        }
+        without_network(&mut world, 2_500);
+        world.to(4_600);
+        let conn = world.conn("b");
+        world.client.handle_connected(world.now, conn);
+        for reply in [HELLO, &info(RUN)] {
+            world.sent("b");
+            world.receive("b", reply);
+        }
+        let mut sent = world.sent("b");
+        if !sent.contains(script::HANDOVER.sha) {
+            world.tell_slots("b", &[(0, 16_383, "b")]);
+            sent = world.sent("b");
+        }
+        assert!(sent.contains(script::HANDOVER.sha), "{count}");
+        world.events();
+        // the node had executed the first one, and has the mark
+        world.receive("b", "*4\r\n:1\r\n:0\r\n:1\r\n:-1\r\n");
+        let events = world.events();
+        assert!(
+            matches!(&events[..], [Event::Released(it)] if it.verdict == Verdict::Verified),
+            "{count}: {events:?}"
+        );
+    }
+}
