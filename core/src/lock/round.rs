@@ -166,14 +166,16 @@ impl Round {
     /// A minority is not asked on its own. Its clocks may be wrong, and the client has compared them with no others. Then a key
     /// may have expired early there, and our token would be wrong too.
     ///
-    /// A node that may have our key is not asked again. It might execute a command from its broken connection after our release.
+    /// A voter that may have our key is not asked again. It might execute a command from its broken connection after our release.
+    /// The exception is a node that has [`answered_early`](Self::answered_early), because its id may stand for a new node by now.
     pub(crate) const fn choose_nodes(
         &mut self,
         eligible: NodeSet,
         connecting: NodeSet,
         refused: NodeSet,
     ) -> NodeSet {
-        let unasked = self.group.voters.difference(self.asked.union(refused));
+        let asked = self.asked.difference(self.answered_early);
+        let unasked = self.group.voters.difference(asked.union(refused));
         let usable = unasked.intersection(eligible.union(connecting));
         let mut fresh = unasked.intersection(eligible);
         if !fresh.is_empty() && !self.group.suffices_with(eligible) {
@@ -182,7 +184,7 @@ impl Round {
             self.failed = self.failed.union(self.granted.difference(eligible));
             self.granted = self.granted.intersection(eligible);
         }
-        self.asked = self.asked.union(fresh);
+        self.note_asked(fresh);
         self.to_ask_later = usable.difference(fresh);
         self.failed = self.failed.union(unasked).difference(usable);
         fresh
@@ -197,15 +199,19 @@ impl Round {
     ) -> NodeSet {
         let pending = self.asked.difference(self.answered_early);
         let fresh = group.voters.intersection(eligible).difference(pending);
-        self.asked_twice = self
-            .asked_twice
-            .union(self.answered_early.intersection(fresh));
-        self.answered_early = self.answered_early.difference(fresh);
+        self.note_asked(fresh);
         self.group = group;
-        self.asked = self.asked.union(fresh);
         self.to_ask_later = group.voters.intersection(connecting);
         self.failed = group.voters.difference(eligible).difference(connecting);
         fresh
+    }
+
+    /// Notes that these nodes get the command now.
+    const fn note_asked(&mut self, nodes: NodeSet) {
+        let again = self.answered_early.intersection(nodes);
+        self.asked_twice = self.asked_twice.union(again);
+        self.answered_early = self.answered_early.difference(nodes);
+        self.asked = self.asked.union(nodes);
     }
 
     /// Counts a vote. Only the first vote of each node in the group counts.

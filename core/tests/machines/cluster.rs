@@ -2318,3 +2318,48 @@ fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
         );
     }
 }
+
+/// Answers the next request for the map, whichever of these hosts gets it. `upper` has the upper half of the slots.
+fn tell_next(world: &mut World, during: Range<u64>, upper: &str) {
+    for millis in during.step_by(10) {
+        world.to(millis);
+        if let Some(asked) = ["a", "b"]
+            .into_iter()
+            .find(|host| world.find(host).is_some() && world.sent(host).contains(SLOTS))
+        {
+            let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, upper)]);
+            return world.receive(asked, &map);
+        }
+    }
+    panic!("the client has not asked for the map");
+}
+
+/// `b` has just replaced `old`, whose host is gone. `a` has not heard of that at first.
+#[test]
+fn a_round_asks_a_node_that_was_dropped_and_is_back() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    // `b` stalls
+    tell_next(&mut world, 2_000..2_500, "old");
+    assert_eq!(world.find("b"), None);
+    tell_next(&mut world, 2_500..3_000, "b");
+    world.connect("b");
+    assert!(world.sent("b").contains("foo"), "{:?}", world.events());
+}
+
+/// `b` is frozen, and `c` takes over. `c` is moving the slot to `d`, which gets the id of `b`.
+#[test]
+fn a_round_asks_a_new_node_that_has_the_id_of_a_former_one() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    let id = world.node("b");
+    tell_next(&mut world, 2_000..2_500, "c");
+    world.connect("c");
+    assert!(world.sent("c").contains("foo"));
+    world.receive("c", &World::moved("d"));
+    assert_eq!(world.node("d"), id);
+    world.connect("d");
+    assert!(world.sent("d").contains("foo"), "{:?}", world.events());
+}
