@@ -335,6 +335,12 @@ impl CoreClient {
             let is_kept = until.is_some_and(|until| *until > self.locks.cx.now);
             let has_to_answer =
                 |link: &Link| link.phase == LinkPhase::Ready && link.session.in_flight() > 0;
+            let is_stalled = |link: &Link| link.phase == LinkPhase::Stalled;
+            if is_kept && self.links.get(node.index()).is_some_and(is_stalled) {
+                // a command that was redirected to this node would wait for it, although a replica may have taken over
+                let why = "it does not answer, and has no slots";
+                self.cut(node, Problem::Disconnected(why.into()));
+            }
             if is_kept || self.links.get(node.index()).is_some_and(has_to_answer) {
                 all = false;
                 continue;

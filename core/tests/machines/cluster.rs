@@ -2363,3 +2363,47 @@ fn a_round_asks_a_new_node_that_has_the_id_of_a_former_one() {
     world.connect("d");
     assert!(world.sent("d").contains("foo"), "{:?}", world.events());
 }
+
+/// The slot has moved to `c`, key by key. Then `c` freezes, and `a` takes its slots over at once.
+#[test]
+fn a_redirected_command_leaves_a_frozen_node_that_has_lost_its_slots() {
+    let mut times = Vec::new();
+    for script in [script::HANDOVER, script::ACQUIRE] {
+        let mut world = World::halves();
+        let lock = world.acquire("foo", Wait::Try);
+        world.sent("b");
+        world.receive("b", &World::ask("c"));
+        world.connect("c");
+        world.sent("c");
+        world.receive("c", &("+OK\r\n".to_owned() + DONE));
+        if script == script::HANDOVER {
+            let span = millis(60_000);
+            world.client.finish(world.now, lock, span).unwrap();
+        } else {
+            world.acquire("{foo}2", Wait::Try);
+        }
+        world.sent("b");
+        world.receive("b", &World::moved("c"));
+        assert!(world.sent("c").contains(script.sha));
+        let map = World::slots(&[(0, FOO, "a"), (FOO + 1, 16_383, "b")]);
+        let failed = |it: &Event| matches!(it, Event::AcquireFailed(_));
+        let left_at = (1_000..9_000).step_by(10).find(|millis| {
+            world.to(*millis);
+            let mut has_left = world.events().iter().any(failed);
+            for host in ["a", "b"] {
+                let sent = world.sent(host);
+                if sent.contains(SLOTS) {
+                    world.receive(host, &map);
+                }
+                has_left |= sent.contains(script.sha);
+            }
+            has_left
+        });
+        times.push(left_at);
+    }
+    // as without a redirect
+    assert!(
+        times.iter().all(|it| it.is_some_and(|it| it < 3_500)),
+        "{times:?}"
+    );
+}
