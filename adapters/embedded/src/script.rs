@@ -195,12 +195,8 @@ impl<'r, 'n> Run<'r, 'n> {
     }
 
     /// Renews the lease to `ARGV[2]`, but never shortens it.
-    fn lengthen(&mut self, lock: &[u8], left: i64) -> Result<(), Failure> {
-        let lease = self.number(2)?;
-        if left < lease {
-            self.pexpire(lock, lease)?;
-        }
-        Ok(())
+    fn lengthen(&mut self, lock: &[u8], left: i64) -> CommandResult {
+        self.pexpire(lock, left.max(self.number(2)?))
     }
 
     /// Sends a message to the channel `ARGV[channel]`. Uses `SPUBLISH` if `ARGV[sharded]` exists, and `PUBLISH` otherwise. Errors
@@ -372,7 +368,7 @@ fn extend(run: &mut Run<'_, '_>) -> CommandResult {
         return Ok(run.answer((0, 0)));
     }
     for (lock, left) in survey.own {
-        run.pexpire(lock, left.max(run.number(2)?))?;
+        run.lengthen(lock, left)?;
     }
     Ok(run.granted())
 }

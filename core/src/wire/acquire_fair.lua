@@ -11,9 +11,8 @@ end
 local holder = redis.call('GET', KEYS[1])
 local left = holder and redis.call('PTTL', KEYS[1])
 if holder and holder == ARGV[1] then
-  if left < tonumber(ARGV[2]) then
-    redis.call('PEXPIRE', KEYS[1], ARGV[2])
-  end
+  -- A longer lease is written again, as in acquire.lua.
+  redis.call('PEXPIRE', KEYS[1], math.max(left, tonumber(ARGV[2])))
   return {1, 0, us}
 end
 local queue = KEYS[ARGV[4] == '' and 2 or 3]

@@ -14,13 +14,13 @@ pub struct Script {
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "ba905b410028e8674a964cdec08c23450e4ad370",
+    sha: "e2fce72eab18227ebca54da4a446d58d0e4c18fe",
     text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "aa0450336770d22e352f7e226e112d310aa1b71c",
+    sha: "1fcddd9f967719ef5d76cd1e7e47dbcf3ca69032",
     text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
 };
 

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use quorlock_core::server::script;
 use quorlock_driver::{
     AcquireError, Client, Guard, JobRun, Problem, Replication, RestartCheck, Ttl,
 };
@@ -19,6 +20,7 @@ on_each_make!(
     a_failover_behind_a_grant,
     a_failover_behind_a_renewal,
     a_renewal_that_lengthens_nothing_waits_for_the_replica,
+    an_acquire_that_finds_its_own_key_waits_for_the_replica,
     a_replica_that_keeps_up_has_the_lock_when_it_is_granted,
     a_grant_can_require_the_disk,
     a_lock_on_too_few_replicas_is_released,
@@ -224,6 +226,28 @@ fn a_failover_behind_a_renewal(plain: &Options) {
     renewals_around_a_failover(plain, Some(ONE)).assert_exclusive();
     let without = renewals_around_a_failover(plain, None);
     assert_eq!(without.overlaps().len(), 1);
+}
+
+/// In a cluster, a round may ask a promoted replica that already has its key.
+fn an_acquire_that_finds_its_own_key_waits_for_the_replica(plain: &Options) {
+    let _turn = turn::take();
+    let pair = Pair::start(plain);
+    pair.hold_link();
+    Connection::to(&pair.primary).order(&["SET", KEY, "owner", "PX", "60000"]);
+    let claim = ["owner", "10000", "0", "", "", "0", "counter"];
+    let acquire = ["EVAL", script::ACQUIRE.text, "1", KEY];
+    let fair = ["EVAL", script::ACQUIRE_FAIR.text, "2", KEY, "queue"];
+    for command in [
+        [&acquire[..], &claim].concat(),
+        [&fair[..], &claim, &["", "0"]].concat(),
+    ] {
+        let mut connection = Connection::to(&pair.primary);
+        assert_eq!(connection.call(&command).value().as_error(), None);
+        let replicas = connection.call(&["WAIT", "1", "100"]);
+        assert_eq!(replicas.value(), Value::Integer(0));
+        let left = connection.call(&["PTTL", KEY]).value().as_int();
+        assert!(left > Some(10_000), "the lease is shorter: {left:?}");
+    }
 }
 
 /// Only the primary has the long lease. On Redis 8 and Valkey 9, `WAIT` does not wait on a connection that has written nothing.
