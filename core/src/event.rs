@@ -202,9 +202,9 @@ pub enum Verdict<T> {
     /// The lock was lost before the nodes executed this release. Another client may have got it before your work under the lock
     /// ended. This is also the verdict if the lease has ended while the release was delayed or refused.
     ExpiredEarlier,
-    /// A quorum of nodes may still have our key. This is also the verdict if the mark of a job has reached too few replicas, or
-    /// if too few nodes have confirmed a mark that has less than a second left. If nodes still need the release, it goes on in
-    /// the background.
+    /// A quorum of nodes may still have our key. This is also the verdict if a quorum has refused the mark of a job, if the mark
+    /// has reached too few replicas, or if too few nodes have confirmed a mark that has less than a second left. If nodes still
+    /// need the release, it goes on in the background.
     Unverified {
         /// When the last lease ends on all nodes. A frozen node may still execute a renewal, and then keeps the key for longer.
         until: T,

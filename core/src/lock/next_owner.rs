@@ -157,11 +157,11 @@ impl NextOwner {
         }
     }
 
-    /// The nodes where the mark is in doubt: those whose replicas have not confirmed it. If the application has no time left to
-    /// check the mark with `inspect`, the `targets` that have not confirmed it count too.
+    /// The nodes where the mark is in doubt: those that have refused it, or whose replicas have not confirmed it. If the
+    /// application has no time left to check the mark with `inspect`, the `targets` that have not confirmed it count too.
     pub(super) fn unconfirmed(&self, now: Instant, targets: NodeSet) -> NodeSet {
         if self.is_valid_mark(now + READ_BACK) {
-            self.unreplicated
+            self.unreplicated.union(self.only_delete)
         } else if !self.is_mark() {
             NodeSet::EMPTY
         } else {

@@ -534,7 +534,9 @@ fn a_node_that_can_not_mark_a_job_as_done_releases_its_lock() {
     world.answer(0, &mark, Said::Refused(refusal));
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::Done);
-    assert_eq!(released(world.event()).verdict, Verdict::Verified);
+    // the caller must learn that there is no mark
+    let verdict = released(world.event()).verdict;
+    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
 }
 
 #[test]
