@@ -215,15 +215,14 @@ impl fmt::Display for Problem {
             ),
             Self::Server(error) => write!(f, "{error}"),
             Self::Silent => f.write_str("no answer"),
-            Self::TooFewReplicas { fsync, got, wanted } => {
-                write!(f, "it granted, but only {got} of {wanted} replicas confirmed the lock in time")?;
-                if *fsync {
-                    f.write_str(
-                        ": check that they are connected and have appendonly yes, and that no server has appendfsync no",
-                    )?;
-                }
-                Ok(())
+            Self::TooFewReplicas { fsync: false, got, wanted } => {
+                write!(f, "it granted, but only {got} of {wanted} replicas confirmed the lock in time")
             }
+            // no replica counts if the node itself lacks the lock on disk
+            Self::TooFewReplicas { fsync: true, .. } => f.write_str(
+                "it granted, but it or its replicas did not have the lock on disk in time: check that the replicas are connected, \
+                 that all servers have appendonly yes, and that none has appendfsync no or no-appendfsync-on-rewrite yes",
+            ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TooSlow => f.write_str(
                 "it answers too late: an answer must take less than half of the lease, and less than round_timeout (5 s by default)",
