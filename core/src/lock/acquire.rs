@@ -1092,6 +1092,10 @@ impl Acquisition {
         match &mut self.state {
             State::Acquiring(round) if !round.redirects.any() && round.group != group => {
                 let (before, mut round) = (*round, *round);
+                if round.decision() == Decision::Won {
+                    // the round waits for a former holder, and the new node may lack the key that the old one has granted
+                    return self.start_next_round(cx, round);
+                }
                 let to = round.retarget(group, cx.nodes.eligible, cx.nodes.connecting);
                 self.refresh_token(cx, &before, &mut round);
                 self.state = State::Acquiring(round);

@@ -106,8 +106,10 @@ impl FormerHolder {
     /// How much longer a waiter whose round has won must wait for the former holder. `None` if the round has not won, if the wait
     /// is over, or if a quorum has granted without the nodes in `deleted_on`. A later grant can therefore end the wait.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
-        let needs_deleted = round.granted.difference(self.deleted_on).len() < round.group.needed;
-        let waits = round.decision() == Decision::Won && needs_deleted && self.notices_by > now;
+        // in a cluster, the only voter may have got the slot from a node in `deleted_on`
+        let needs_deleted = round.group.voters.len() == 1
+            || round.granted.difference(self.deleted_on).len() < round.group.needed;
+        let waits = round.decision() == Decision::Won && needs_deleted && self.is_unaware(now);
         waits.then(|| self.notices_by.duration_since(now))
     }
 }

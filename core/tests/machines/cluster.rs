@@ -2407,3 +2407,74 @@ fn a_redirected_command_leaves_a_frozen_node_that_has_lost_its_slots() {
         "{times:?}"
     );
 }
+
+fn has_acquired(world: &mut World) -> bool {
+    let events = world.events();
+    events.iter().any(|it| matches!(it, Event::Acquired(_)))
+}
+
+/// Lets time pass until the client sends `text` to `host`. Returns that time.
+fn until_sent(world: &mut World, during: Range<u64>, host: &str, text: &str) -> u64 {
+    let is_sent = |millis: &u64| {
+        world.to(*millis);
+        world.sent(host).contains(text)
+    };
+    during.step_by(10).find(is_sent).unwrap()
+}
+
+/// `b` has granted `foo` to a waiter, because the key of the holder was deleted. Returns the time of that. The waiter then leaves
+/// the holder 5,112 ms to notice.
+fn waiting_for_former_holder() -> (World, u64) {
+    let mut world = waiting();
+    let found = until_sent(&mut world, 1_000..5_100, "b", script::ACQUIRE.sha);
+    world.receive("b", DONE);
+    assert!(!has_acquired(&mut world));
+    (world, found)
+}
+
+/// The slot moves, and takes the key of the waiter along. The holder has not renewed its lease yet.
+#[test]
+fn a_slot_that_moves_does_not_end_the_wait_for_a_former_holder() {
+    let (mut world, found) = waiting_for_former_holder();
+    want_map(&mut world);
+    tell(&mut world, found + 100, "a");
+    for millis in (found + 100..found + 6_000).step_by(10) {
+        world.to(millis);
+        for command in commands(world.sent("a").as_bytes()) {
+            let reply = match &*command[1] {
+                "SLOTS" => World::slots(&[(0, 16_383, "a")]),
+                sha if sha == script::RELEASE.sha => ":1\r\n".into(),
+                sha if sha == script::HANDOVER.sha => "*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n".into(),
+                _ => DONE.into(),
+            };
+            world.receive("a", &reply);
+        }
+        if has_acquired(&mut world) {
+            return assert!(millis > found + 5_000, "after {} ms", millis - found);
+        }
+    }
+    panic!("not granted");
+}
+
+/// `a` takes over without the key of the waiter, and grants the lock to another client. The waiter reads that refusal just when its
+/// wait for the former holder ends.
+#[test]
+fn the_grant_of_a_former_primary_does_not_outweigh_the_refusal_of_the_new_one() {
+    let (mut world, found) = waiting_for_former_holder();
+    let mut last = found;
+    for _ in 0..2 {
+        last = until_sent(&mut world, last..found + 5_100, "b", script::HANDOVER.sha);
+        world.receive("b", "*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n");
+    }
+    world.break_off("b");
+    tell(&mut world, found + 5_110, "a");
+    let sent = world.sent("a");
+    assert!(sent.contains(script::ACQUIRE.sha));
+    assert!(!has_acquired(&mut world));
+    world.now = at(found + 5_113);
+    if sent.contains(script::RELEASE.sha) {
+        world.receive("a", ":0\r\n");
+    }
+    world.receive("a", HELD);
+    assert!(!has_acquired(&mut world));
+}
