@@ -106,7 +106,10 @@ pub(crate) async fn connect(
         addresses.rotate_left(first);
     }
     let stream = race(&**runtime, addresses).await?;
-    let rotation = lookups.rotation(address);
+    let rotation = Rotation {
+        failures: failures.cloned(),
+        has_failed: true,
+    };
     let stream = match tls {
         #[cfg(feature = "tls-no-provider")]
         Some(tls) => {
@@ -163,14 +166,6 @@ impl Lookups {
                 .iter()
                 .map(|it| (it.clone(), Arc::default()))
                 .collect(),
-        }
-    }
-
-    /// A rotation for this name. It counts as failed until its owner says otherwise.
-    pub(crate) fn rotation(&self, name: &Address) -> Rotation {
-        Rotation {
-            failures: self.counter(name).cloned(),
-            has_failed: true,
         }
     }
 

@@ -139,18 +139,14 @@ impl Target {
         let explain =
             |why: &str| format!("primary {primary}: {why} (sentinel {sentinel} has named it)");
         let on_step = |reason: &str| on_step(&explain(reason));
-        // if this primary fails, the next address of the sentinel's name may know another one
-        let mut rotation = lookups.rotation(&sentinel);
         // a host that is gone does not refuse the connection, and the sentinels may replace it meanwhile
         let connecting = connect(runtime, lookups, &primary, CHANGE_SENTINELS, &on_step);
         let connected = match select(pin!(connecting), pin!(watch.moved())).await {
             Either::Left((connected, _)) => connected,
-            Either::Right((moved, _)) => {
-                rotation.has_failed = false;
-                return Err(moved);
-            }
+            Either::Right((moved, _)) => return Err(moved),
         };
-        let (stream, _) = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
+        let (stream, rotation) =
+            connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
         let moved = Box::pin(async move { watch.moved().await });
         Ok((stream, rotation, Some((primary, moved))))
     }
@@ -457,9 +453,10 @@ impl PrimaryWatch {
             let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
             if is_ours(&named) {
                 is_given_up = false;
-                // A sentinel lowers its epoch only if it was set up anew. If it has always had a lower one, it has missed a failback.
-                let is_set_up_anew =
-                    former.is_some_and(|it| had_named_ours && named.epoch < it.epoch);
+                // If a sentinel lowers its epoch, it was probably set up anew. If it has always had a lower one, it has missed a
+                // failback.
+                let is_lower = former.is_some_and(|it| named.epoch < it.epoch);
+                let is_set_up_anew = had_named_ours && named.epoch.is_some() && is_lower;
                 if is_set_up_anew || named.epoch > self.primary.epoch {
                     self.primary.epoch = named.epoch;
                 }
@@ -467,9 +464,10 @@ impl PrimaryWatch {
                 self.newest.choose(&named);
                 let primary = named.endpoint;
                 return io::Error::other(format!("the sentinels report a new primary: {primary}"));
+            } else {
+                // this stale answer may have replaced ours while the other sentinels were silent
+                self.newest.choose(&self.primary);
             }
-            // a stale answer may have replaced ours while the other sentinels were silent
-            self.newest.choose(&self.primary);
         }
         pending().await
     }

@@ -18,10 +18,12 @@ use super::{SECOND, within};
 
 const OLD: usize = 0;
 const NEW: usize = 1;
-const FOR_GOOD: Duration = Duration::from_hours(24);
 
 /// The name of all sentinels.
 const BY_NAME: &str = "redis+sentinel://sentinels/orders";
+
+/// The first two sentinels, by their addresses.
+const TWO_LISTED: &str = "redis+sentinel://10.0.0.0/orders?sentinel=10.0.0.1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
@@ -34,6 +36,8 @@ enum Health {
 struct Sentinel {
     /// The node that it names, and the epoch.
     names: (usize, u64),
+    /// Whether the user may not read the epoch.
+    hides_epoch: bool,
     health: Health,
     /// How often it has gone down. That ends its connections.
     life: u32,
@@ -51,6 +55,7 @@ impl Watched {
     fn new(world: &Hosts, names: &[(usize, u64)]) -> Self {
         let sentinel = |names: &(usize, u64)| Sentinel {
             names: *names,
+            hides_epoch: false,
             health: Health::Up,
             life: 0,
             readers: Vec::new(),
@@ -146,7 +151,11 @@ impl Stream for ToSentinel {
             let port = (node + 1).to_string();
             match self.said.replace(node) {
                 None => {
-                    encode::command(out, &[b"config-epoch", epoch.to_string().as_bytes()]);
+                    if sentinel.hides_epoch {
+                        out.extend_from_slice(b"-NOPERM no permission\r\n");
+                    } else {
+                        encode::command(out, &[b"config-epoch", epoch.to_string().as_bytes()]);
+                    }
                     encode::command(out, &[b"127.0.0.1", port.as_bytes()]);
                 }
                 Some(old) if old != node => {
@@ -195,22 +204,51 @@ fn a_holder_does_not_return_to_the_old_primary_while_an_address_of_the_name_know
     });
 }
 
-/// The primary is dead, and the first sentinel of the name is cut off from the others, which have replaced it.
+/// The primary refuses connections for 200 ms. The second address of the name has missed the failover, and no epochs show that.
 #[test]
-fn a_client_asks_the_next_address_of_the_name_if_the_primary_is_dead() {
+fn a_short_outage_of_the_primary_does_not_lead_to_another_sentinel() {
     let world = Hosts::new(2, 0);
-    let watched = Watched::new(&world, &[(OLD, 1); 3]);
+    let watched = Watched::new(&world, &[(NEW, 2), (OLD, 1)]);
+    (0..2).for_each(|index| watched.change(index, |it| it.hides_epoch = true));
     let client = watched.client(BY_NAME);
     world.clone().run(async move {
-        client.ready(SECOND).await.unwrap();
-        world.refuse(OLD, FOR_GOOD);
-        world.cut(OLD);
-        for index in [1, 2] {
-            watched.change(index, |it| it.names = (NEW, 2));
-        }
-        let granted = client.lock("key").acquire_within(SECOND * 600).await;
-        assert!(granted.is_ok(), "{}", granted.unwrap_err());
+        let guard = client.lock("key").acquire().await.unwrap();
+        world.refuse(NEW, SECOND / 5);
+        world.cut(NEW);
+        assert_eq!(within(&world, SECOND * 120, guard.lost()).await, None);
     });
+}
+
+/// The sentinel that knows the failover stops showing its epoch. The other one has missed the failover.
+#[test]
+fn a_missing_epoch_is_no_reset() {
+    let world = Hosts::new(2, 0);
+    let watched = Watched::new(&world, &[(NEW, 2), (OLD, 1)]);
+    let client = watched.client(TWO_LISTED);
+    world.clone().run(async move {
+        let guard = client.lock("key").acquire().await.unwrap();
+        watched.change(0, |it| it.hides_epoch = true);
+        assert_eq!(within(&world, SECOND * 120, guard.lost()).await, None);
+    });
+}
+
+/// A new sentinel replaces the one of epoch 5. Much later, it reports a failover.
+#[test]
+fn an_epoch_ends_with_the_sentinels_that_had_it() {
+    for later in [600, 607, 614, 621] {
+        let world = Hosts::new(2, 0);
+        let watched = Watched::new(&world, &[(OLD, 5), (OLD, 0)]);
+        let client = watched.client(TWO_LISTED);
+        world.clone().run(async move {
+            client.ready(SECOND).await.unwrap();
+            watched.change(0, |it| it.health = Health::Down);
+            world.sleep(SECOND * later).await;
+            watched.change(1, |it| it.names = (NEW, 1));
+            world.sleep(SECOND * 3).await;
+            let _guard = client.lock("key").try_acquire().await.unwrap();
+            assert!(world.look(NEW, &Bytes::from("key")).is_some(), "{later}");
+        });
+    }
 }
 
 /// The primary has failed over and back. One sentinel has missed both failovers, and one has missed the second.
@@ -234,7 +272,7 @@ fn a_holder_stays_with_a_primary_whose_exact_epoch_it_has_learned_later() {
     let world = Hosts::new(3, 0);
     let watched = Watched::new(&world, &[(0, 0), (1, 1)]);
     watched.change(1, |it| it.health = Health::Frozen);
-    let client = watched.client("redis+sentinel://10.0.0.0/orders?sentinel=10.0.0.1");
+    let client = watched.client(TWO_LISTED);
     world.clone().run(async move {
         world.sleep(SECOND / 10).await;
         watched.change(0, |it| it.names = (2, 2));
