@@ -90,8 +90,11 @@ impl CoreClient {
             } else {
                 if self.cluster.primaries.insert(to) {
                     // The next map may come from a node that has not heard of this primary yet. But the primary may also be
-                    // dead, and then a round waits for it until the client drops it.
-                    self.cluster.keep(to, now + config.timing.stall_after);
+                    // dead, and then a round waits for it until the client drops it. So this also replaces the longer time
+                    // that an `ASK` has set.
+                    self.cluster
+                        .kept_until
+                        .insert(to, now + config.timing.stall_after);
                 }
                 self.locks.cx.topology.learn_slot(slot, to);
                 self.want_slots(now);
@@ -335,12 +338,6 @@ impl CoreClient {
             let is_kept = until.is_some_and(|until| *until > self.locks.cx.now);
             let has_to_answer =
                 |link: &Link| link.phase == LinkPhase::Ready && link.session.in_flight() > 0;
-            let is_stalled = |link: &Link| link.phase == LinkPhase::Stalled;
-            if is_kept && self.links.get(node.index()).is_some_and(is_stalled) {
-                // a command that was redirected to this node would wait for it, although a replica may have taken over
-                let why = "it does not answer, and has no slots";
-                self.cut(node, Problem::Disconnected(why.into()));
-            }
             if is_kept || self.links.get(node.index()).is_some_and(has_to_answer) {
                 all = false;
                 continue;

@@ -2408,6 +2408,28 @@ fn a_redirected_command_leaves_a_frozen_node_that_has_lost_its_slots() {
     );
 }
 
+/// `c` is importing the slot, so no map names it. It answers the acquire only after 2 s.
+#[test]
+fn a_try_outlasts_a_pause_of_an_importing_node() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &World::ask("c"));
+    world.connect("c");
+    assert!(world.sent("c").contains("foo"));
+    let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    for millis in (1_000..3_000).step_by(10) {
+        world.to(millis);
+        for host in ["a", "b"] {
+            if world.sent(host).contains(SLOTS) {
+                world.receive(host, &map);
+            }
+        }
+    }
+    world.receive("c", &("+OK\r\n".to_owned() + DONE));
+    assert!(has_acquired(&mut world));
+}
+
 fn has_acquired(world: &mut World) -> bool {
     let events = world.events();
     events.iter().any(|it| matches!(it, Event::Acquired(_)))
