@@ -768,7 +768,8 @@ impl Acquisition {
         let is_token_old = has_quarantine && round.token.is_some() && token_ends <= cx.now;
         let validity = cx.validity(round.started, self.request.ttl);
         let Some(validity) = validity.filter(|_| !clock_went_back && !is_token_old) else {
-            return self.lose_round(cx, round);
+            let is_late = !clock_went_back;
+            return self.lose_round(cx, Round { is_late, ..round });
         };
         cx.learn_from(&round);
         if let Some(history) = &mut self.history {

@@ -10,7 +10,7 @@ use super::round::{Round, quorum_free_at};
 use crate::event::{AcquireFailed, AcquireFailure, Event, LockId};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
-use crate::quorum::{Decision, Group};
+use crate::quorum::Group;
 use crate::time::Instant;
 
 impl Acquisition {
@@ -124,7 +124,7 @@ impl Acquisition {
             let deleted = |node| (node, Problem::KeyDeleted);
             return round.granted.iter().map(deleted).collect();
         }
-        if round.decision() == Decision::Won && round.ends <= cx.now {
+        if round.is_late {
             let late = |node| (node, Problem::GrantTooLate);
             return round.granted.iter().map(late).collect();
         }

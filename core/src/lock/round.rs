@@ -48,6 +48,8 @@ pub(crate) struct Round {
     pub(crate) asked_twice: NodeSet,
     /// The fencing token that the round proposes.
     pub(crate) token: Option<FencingToken>,
+    /// Whether the round has won, but too late to use the lock.
+    pub(crate) is_late: bool,
     /// When the round is lost if it is still undecided.
     pub(crate) ends: Instant,
     /// What the round knows about other clients that want the lock at the same time.
@@ -138,6 +140,7 @@ impl Round {
             not_sent: NodeSet::EMPTY,
             asked_twice: NodeSet::EMPTY,
             token,
+            is_late: false,
             ends,
             split: SplitVote::of(started),
         };

@@ -5,7 +5,7 @@ use core::time::Duration;
 use bytes::BytesMut;
 use quorlock_core::commands::{NodeState, Operation};
 use quorlock_core::event::{AcquireFailure, LeaseLostCause};
-use quorlock_core::{Event, LockId, NodeId, Problem, Ttl, Wait};
+use quorlock_core::{AcquireRequest, Event, LockId, NodeId, Problem, Ttl, Wait};
 
 use crate::support::told::{
     CHANNEL, LEFT, asks_by, connect, free, look_around, pass, refuse, waiting, waiting_in, world,
@@ -1238,4 +1238,34 @@ fn the_next_round_waits_for_a_straggler_that_has_refused_only_the_token() {
 #[test]
 fn a_free_straggler_does_not_shorten_the_pause_for_a_rival() {
     after_late_answer(TTL, Said::Done).no_command();
+}
+
+/// The holder's key is deleted by hand. The node grants at once, and freezes before the next round of the waiter.
+#[test]
+fn a_timely_grant_is_not_called_late() {
+    for deadline in (1_000..3_000).step_by(50) {
+        let mut world = world(1);
+        let request = AcquireRequest {
+            wait: Wait::Until(at(deadline)),
+            ..AcquireRequest::new("key", Ttl::from_millis(2_000))
+        };
+        world.set.acquire(world.now, request).unwrap();
+        let mut grant = Some(Said::Done);
+        for time in (0..=deadline).step_by(5) {
+            world.now = at(time);
+            world.set.handle_timeout(world.now);
+            while let Some(command) = world.poll_command() {
+                let said = match command.operation() {
+                    Operation::Acquire if time == 0 => Some(held(1_800)),
+                    Operation::Acquire | Operation::HandOver => grant.take(),
+                    _ => Some(Said::Done),
+                };
+                if let Some(said) = said {
+                    world.answer(0, &command, said);
+                }
+            }
+        }
+        let problems = failure(world.event()).problems;
+        assert_ne!(problems, [(node(0), Problem::GrantTooLate)], "{deadline}");
+    }
 }
