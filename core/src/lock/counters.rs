@@ -101,10 +101,10 @@ impl Counters {
         target.is_some_and(|it| round.token == Some(FencingToken::new(it.saturating_add(1))))
     }
 
-    /// The counter that the next token must exceed if two or more counters are far ahead of the clocks, and every quorum has one
-    /// of them. It is high enough for a quorum. A counter that is more than [`longest_lead`] above that is ignored, because its
-    /// node may be faulty. Nodes that are down count as usable. Otherwise a short outage would spread the high counters of a
-    /// minority, and tokens would fall if the nodes lost them later.
+    /// The counter that the next token must exceed to win a quorum. `None` unless two or more nodes have counters far ahead of the
+    /// clocks, and every quorum needs one of these nodes. A counter that is more than [`longest_lead`] higher than needed is
+    /// ignored, because its node may be faulty. Nodes that are down count as usable. Otherwise a short outage would spread the
+    /// high counters of a minority, and tokens would fall if the nodes lost them later.
     fn high_counter(&self, cx: &Context, group: Group) -> Option<u64> {
         let voters = self.ahead.iter().filter(|it| group.voters.contains(it.0));
         let counters = voters.map(|(_, counter)| *counter);

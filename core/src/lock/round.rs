@@ -37,7 +37,7 @@ pub(crate) struct Round {
     pub(crate) token_too_low: NodeSet,
     /// Contended nodes that have since reported that the lock is free.
     pub(crate) freed: NodeSet,
-    /// Nodes that have answered while the slot was on another node. If the slot comes back, the round asks them again.
+    /// Former voters that owe this round no answer. If one of them becomes the voter again, the round asks it again.
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) asked_with_set: NodeSet,
@@ -170,7 +170,8 @@ impl Round {
     /// may have expired early there, and our token would be wrong too.
     ///
     /// A voter that may have our key is not asked again. It might execute a command from its broken connection after our release.
-    /// The exception is a node that has [`answered_early`](Self::answered_early), because its id may stand for a new node by now.
+    /// But a node in [`answered_early`](Self::answered_early) is asked again: its answer did not count, and its id may stand for
+    /// a new node by now.
     pub(crate) const fn choose_nodes(
         &mut self,
         eligible: NodeSet,

@@ -1883,7 +1883,7 @@ fn a_host_that_has_waited_on_a_former_primary_does_not_run_the_job() {
         "{turn:?}"
     );
     let error = turn.unwrap_err().to_string();
-    assert!(error.contains("restarted or replaced"), "{error}");
+    assert!(error.contains("server of the key has changed"), "{error}");
     // in the first case, a mark would still be there
     for (span, is_replaced) in [(INTERVAL * 2 / 5, true), (INTERVAL * 3 / 5, false)] {
         let turn = turn_after_new_connection(span, is_replaced);
