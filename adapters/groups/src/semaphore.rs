@@ -141,7 +141,8 @@ impl Semaphore {
     /// [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
     /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
     /// permits that the caller has waited for count, and an earlier [`AcquireError::Unreachable`] replaces a last error of
-    /// `Deadline` or `TooManyLocks`.
+    /// `Deadline`. If all permits belong to one client and that client has too many locks, this fails at once. With several
+    /// clients, it waits for room.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -175,12 +176,18 @@ impl Semaphore {
             return Ok(guard);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait = |permit: &Request, is_waiting| {
+        let wait = |permit: &Request, waits_for_room| {
             let client = permit.client();
-            Box::pin(wait_for(permit.clone(), left, is_waiting).map(|decided| (decided, client)))
+            Box::pin(
+                wait_for(permit.clone(), left, waits_for_room).map(|decided| (decided, client)),
+            )
         };
+        // if one of several clients is full, the permits of the others may still become free
+        let has_other_client =
+            |it: &[Request]| matches!(it, [one, next] if one.client() != next.client());
+        let is_spread = self.permits.windows(2).any(has_other_client);
         let mut others = permits.iter();
-        let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, false)));
+        let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, is_spread)));
         let waits_for = AtomicUsize::new(1);
         let mut search = pin!(async {
             place.at_front().await;
@@ -199,23 +206,24 @@ impl Semaphore {
             match select(waiting, select(search.as_mut(), &mut step)).await {
                 Either::Left((((decided, client), _, mut still), _)) => {
                     gone.extend(matches!(decided, Err(AcquireError::Closed)).then_some(client));
-                    if decided.is_err() && !left().is_zero() {
+                    if decided.as_ref().is_err_and(|it| !is_full(it)) && !left().is_zero() {
                         // a permit may be refused permanently, and others may be on other nodes
                         let next = others.find(|it| !gone.contains(&it.client()));
-                        let is_waiting = !still.is_empty();
-                        still.extend(next.map(|it| wait(it, is_waiting)));
+                        let waits_for_room = is_spread || !still.is_empty();
+                        still.extend(next.map(|it| wait(it, waits_for_room)));
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),
                         // the nodes may have had no time to answer for the last permit
                         Err(error) if still.is_empty() => {
                             let has_no_reason =
-                                matches!(error, AcquireError::Deadline { .. }) || is_full(&error);
+                                matches!(error, AcquireError::Deadline { .. }) || error.is_final();
                             let reason = contended.or(outage.filter(|_| has_no_reason));
                             return Err(reason.unwrap_or(error));
                         }
                         Err(error @ AcquireError::Unreachable { .. }) => outage = Some(error),
                         Err(error @ AcquireError::Contended { .. }) => contended = Some(error),
+                        Err(error) if !error.is_final() => outage = outage.or(Some(error)),
                         Err(_) => {}
                     }
                     waiting = select_all(still);
@@ -237,13 +245,13 @@ impl Semaphore {
 }
 
 /// Waits for one permit, and asks again after a temporary error. `TooManyLocks` counts as temporary only if the caller
-/// `is_waiting` for other permits.
+/// `waits_for_room`.
 async fn wait_for(
     permit: Request,
     left: impl Fn() -> Duration,
-    is_waiting: bool,
+    waits_for_room: bool,
 ) -> Result<Guard, AcquireError> {
-    let may_pass = |error: &AcquireError| !error.is_final() || is_waiting && is_full(error);
+    let may_pass = |error: &AcquireError| !error.is_final() || waits_for_room && is_full(error);
     loop {
         match acquire_in_time(permit.clone(), left()).await {
             Err(error) if may_pass(&error) && !left().is_zero() => {
@@ -269,6 +277,7 @@ const fn is_full(error: &AcquireError) -> bool {
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
 async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     let mut tries = Tries::new(permits);
+    let mut was_full = false;
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
         tries.waiting.retain(|(number, _)| *number >= first);
@@ -280,13 +289,16 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
             tries.waiting.rotate_left(start);
         }
-        if tried >= permits.len() {
+        if tried >= permits.len() || was_full {
             let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);
             sleep(permits, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
         match tries.next(permits, PAUSE).await {
             Some((_, Ok(guard))) => return guard,
-            Some((permit, Err(_))) => tries.waiting.push_back(permit),
+            Some((permit, Err(error))) => {
+                was_full = is_full(&error);
+                tries.waiting.push_back(permit);
+            }
             None => {}
         }
     }

@@ -2590,3 +2590,100 @@ fn a_host_stops_looking_for_its_mark_if_a_quorum_lacks_it() {
         assert_eq!(within(&world, SECOND / 20, is_marked).await, Some(false));
     });
 }
+
+/// A client of one node that can have only one lock.
+fn client_with_one_lock(world: &Hosts, node: &str) -> Client {
+    let limits = Limits {
+        locks: 1,
+        ..Limits::default()
+    };
+    let builder = world.empty_builder().limits(limits);
+    builder.nodes([node]).unwrap().build().unwrap()
+}
+
+/// The waiter begins with a random permit. Permit `a` is always free, but its client is full for the first second.
+#[test]
+fn a_waiter_goes_back_to_its_first_permit_after_its_client_had_too_many_locks() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed);
+        let full = client_with_one_lock(&world, "127.0.0.1:1");
+        let [[_, other], [_, rival]] = [(); 2].map(|()| client_for_each_node(&world));
+        let own = world.run(full.lock("x").acquire()).unwrap();
+        let _held = world.run(rival.lock("b").acquire()).unwrap();
+        let permits = Semaphore::over([full.lock("a"), other.lock("b")]);
+        let waiter = world.spawn(async move { permits.acquire_within(INTERVAL).await });
+        pass(&world, SECOND);
+        drop(own);
+        world.run(waiter).is_ok()
+    }));
+}
+
+/// A busy client refuses the first permit, and has room again for the second one, which a rival holds.
+#[test]
+fn a_waiter_of_a_busy_client_does_not_forget_the_free_permit() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed).rough();
+        let [rival] = connected(&world);
+        let _held = world.run(rival.lock("gpu#0").acquire()).unwrap();
+        let limits = Limits {
+            locks: 8,
+            ..Limits::default()
+        };
+        let client = world.builder().limits(limits).build().unwrap();
+        pass(&world, SECOND);
+        let work = |number| {
+            let (clock, lock) = (world.clone(), client.lock(format!("job-{number}")));
+            world.spawn(async move {
+                loop {
+                    drop(lock.clone().try_acquire().await);
+                    clock.sleep(clock.random(SECOND / 2_000)).await;
+                }
+            })
+        };
+        let busy: Vec<_> = (0..30).map(work).collect();
+        let permits = Semaphore::new(&client, "gpu", 2);
+        let clock = world.clone();
+        let waiter = world.spawn(async move {
+            loop {
+                clock.sleep(SECOND / 100).await;
+                match permits.acquire_within(INTERVAL).await {
+                    Err(AcquireError::BadRequest { .. }) => {}
+                    permit => return permit,
+                }
+            }
+        });
+        pass(&world, SECOND / 2);
+        drop(busy);
+        world.run(waiter).is_ok()
+    }));
+}
+
+/// The task of the waiter runs late. By then, its time is over, and the client of one permit is closed.
+#[test]
+fn a_semaphore_reports_a_permanent_error_only_if_all_permits_have_one() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed);
+        let [east, west] = client_for_each_node(&world);
+        pass(&world, SECOND);
+        (0..2).for_each(|node| world.freeze(node, INTERVAL));
+        let permits = Semaphore::over([east.lock("a"), west.lock("b")]);
+        world.clone().run(async move {
+            let mut waiter = pin!(permits.acquire_within(SECOND * 10));
+            assert!(within(&world, SECOND * 9, waiter.as_mut()).await.is_none());
+            west.close(Duration::ZERO).await;
+            world.sleep(SECOND * 2).await;
+            !waiter.await.unwrap_err().is_final()
+        })
+    }));
+}
+
+/// The wait for the first permit fills the client, so each try of the search fails at once. The world panics in a busy loop.
+#[test]
+fn a_full_client_is_not_asked_for_all_permits_in_one_poll() {
+    let world = Hosts::new(1, 0);
+    let client = client_with_one_lock(&world, "127.0.0.1:1");
+    world.freeze(0, INTERVAL);
+    let permits = Semaphore::new(&client, "gpu", 65_536);
+    world.run(async move { permits.acquire_within(SECOND / 2).await.unwrap_err() });
+    assert!(client.metrics().failed < 100, "{}", client.metrics().failed);
+}
