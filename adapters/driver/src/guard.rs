@@ -206,7 +206,8 @@ impl Guard {
     ///
     /// # Errors
     /// If too few nodes have renewed the lease, the lock is held until [`valid_until`](Self::valid_until), as before. Other
-    /// errors: the lock is lost, or `ttl` is not valid.
+    /// errors: the lock is lost, or `ttl` is not valid. If this future is polled only after a later renewal, it returns the result
+    /// of that one.
     pub async fn extend(&self, ttl: Duration) -> Result<Instant, ExtendError> {
         let client = &self.handle.state;
         let ttl = Ttl::new(ttl)?;

@@ -92,7 +92,8 @@ impl Shards {
     /// # async fn transfer(shards: &Shards) -> Result<(), Box<dyn std::error::Error>> {
     /// let accounts = shards.lock_all(["account-7", "account-12"])?;
     /// let guard = accounts.acquire_within(Duration::from_secs(30)).await?;
-    /// for (key, token) in guard.tokens() { /* .. */ }
+    /// let work = async { for (key, token) in guard.tokens() { /* .. */ } };
+    /// guard.run(work).await?; // fails if a part is lost meanwhile
     /// let release = guard.release().await;
     /// release.lost.map_or(Ok(()), |lost| Err(lost.into())) // the release may show that a part was lost
     /// # }
