@@ -347,7 +347,7 @@ impl Acquisition {
         if round.asked.is_empty() && round.decision() == Decision::Pending {
             cx.rounds_before_connect += 1;
         }
-        self.attempt += 1;
+        self.attempt = self.attempt.wrapping_add(1);
         let served = match release {
             None => self.ask_without_script(cx, &mut round),
             Some(release) => self.hand_over(cx, &round, release),

@@ -436,7 +436,7 @@ impl Lease {
         let ttl = self.wanted;
         let connected = cx.nodes.connected;
         let group = cx.group(&self.keys, connected);
-        self.attempt += 1;
+        self.attempt = self.attempt.wrapping_add(1);
         cx.renewals.waiting.forget(self.id.index());
         // a node never shortens a lease, so the keys last at least for the rest of the longest lease that the caller has asked
         // for
