@@ -84,18 +84,8 @@ impl CoreClient {
                 continue;
             };
             let (now, config) = (self.locks.cx.now, &self.config);
-            if asking {
-                // the node may have one of our keys before it has a slot
-                self.cluster.keep(to, now + config.max_ttl.as_duration());
-            } else {
-                if self.cluster.primaries.insert(to) {
-                    // The next map may come from a node that has not heard of this primary yet. But the primary may also be
-                    // dead, and then a round waits for it until the client drops it. So this also replaces the longer time
-                    // that an `ASK` has set.
-                    self.cluster
-                        .kept_until
-                        .insert(to, now + config.timing.stall_after);
-                }
+            self.cluster.note_redirect(now, config, to, asking);
+            if !asking {
                 self.locks.cx.topology.learn_slot(slot, to);
                 self.want_slots(now);
             }

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use slots_reply::SlotsReply;
 
+use crate::config::Config;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::time::Instant;
 
@@ -58,10 +59,29 @@ impl Cluster {
         }
     }
 
-    /// Keeps the connection to a node at least until this time.
-    pub(crate) fn keep(&mut self, node: NodeId, until: Instant) {
-        let kept = self.kept_until.entry(node).or_insert(until);
-        *kept = until.max(*kept);
+    /// A redirect has named this node, by `ASK` if `asking` is set. Decides how long the client keeps it without a slot in the map.
+    pub(crate) fn note_redirect(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        asking: bool,
+    ) {
+        // A primary is not kept for long, because it may be dead. Redirected commands wait for it until the client drops it.
+        let soon = now + config.timing.stall_after;
+        if self.primaries.contains(node) {
+            self.kept_until
+                .entry(node)
+                .and_modify(|it| *it = soon.min(*it));
+        } else if asking {
+            // the node may have one of our keys before it has a slot
+            self.kept_until
+                .insert(node, now + config.max_ttl.as_duration());
+        } else {
+            // the next map may come from a node that has not heard of this primary yet
+            self.primaries.insert(node);
+            self.kept_until.insert(node, soon);
+        }
     }
 
     /// Whether the client may use a map. Its sender may have joined another cluster, or may have got the address of a former

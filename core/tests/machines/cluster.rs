@@ -2368,12 +2368,24 @@ fn a_round_asks_a_new_node_that_has_the_id_of_a_former_one() {
 #[test]
 fn a_redirected_command_leaves_a_frozen_node_that_has_lost_its_slots() {
     let mut times = Vec::new();
-    for script in [script::HANDOVER, script::ACQUIRE] {
+    for (script, had_slots) in [
+        (script::HANDOVER, false),
+        (script::ACQUIRE, false),
+        (script::HANDOVER, true),
+    ] {
         let mut world = World::halves();
+        if had_slots {
+            world = World::new(&["a"]);
+            let map = World::slots(&[(0, 0, "c"), (1, 8_191, "a"), (8_192, 16_383, "b")]);
+            run_during(&mut world, 0..1_000, |_| Some(map.clone()));
+            world.events();
+        }
         let lock = world.acquire("foo", Wait::Try);
         world.sent("b");
         world.receive("b", &World::ask("c"));
-        world.connect("c");
+        if !had_slots {
+            world.connect("c");
+        }
         world.sent("c");
         world.receive("c", &("+OK\r\n".to_owned() + DONE));
         if script == script::HANDOVER {
