@@ -52,6 +52,9 @@ const VISIT: Duration = Duration::from_secs(4);
 /// Without a limit, the tries of a few thousand callers would keep the nodes so busy that permits hardly change hands.
 const SEARCHERS: usize = 16;
 
+/// A full client refuses a try at once. The search pauses after this many such tries, so that it does not block its thread.
+const MOST_WITHOUT_PAUSE: usize = 256;
+
 /// Each permit takes about 200 bytes, so `u32::MAX` of them would end the process.
 const MOST_PERMITS: u32 = 65_536;
 
@@ -140,8 +143,9 @@ impl Semaphore {
     /// # Errors
     /// [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
     /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
-    /// permits that the caller has waited for count, and an earlier [`AcquireError::Unreachable`] replaces a last error of
-    /// `Deadline`. If all permits belong to one client and that client has too many locks, this fails at once. With several
+    /// permits that the caller has waited for count, and an earlier temporary error replaces a last error of `Deadline`.
+    ///
+    /// If all permits belong to one client, and that client has too many locks at the start, this fails at once. With several
     /// clients, it waits for room.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
@@ -177,17 +181,15 @@ impl Semaphore {
         }
         // the first permit that is granted is ours, and the others are released
         let wait = |permit: &Request, waits_for_room| {
-            let client = permit.client();
-            Box::pin(
-                wait_for(permit.clone(), left, waits_for_room).map(|decided| (decided, client)),
-            )
+            let permit = permit.clone();
+            Box::pin(async move { (wait_for(&permit, left, waits_for_room).await, permit) })
         };
         // if one of several clients is full, the permits of the others may still become free
         let has_other_client =
             |it: &[Request]| matches!(it, [one, next] if one.client() != next.client());
         let is_spread = self.permits.windows(2).any(has_other_client);
         let mut others = permits.iter();
-        let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, is_spread)));
+        let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, false)));
         let waits_for = AtomicUsize::new(1);
         let mut search = pin!(async {
             place.at_front().await;
@@ -204,17 +206,23 @@ impl Semaphore {
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
-                Either::Left((((decided, client), _, mut still), _)) => {
-                    gone.extend(matches!(decided, Err(AcquireError::Closed)).then_some(client));
-                    if decided.as_ref().is_err_and(|it| !is_full(it)) && !left().is_zero() {
+                Either::Left((((decided, permit), _, mut still), _)) => {
+                    if matches!(decided, Err(AcquireError::Closed)) {
+                        gone.push(permit.client());
+                    }
+                    let was_full = decided.as_ref().is_err_and(is_full);
+                    let gives_up = left().is_zero() || was_full && !is_spread && still.is_empty();
+                    if decided.is_err() && !gives_up {
+                        still.extend(was_full.then(|| wait(&permit, true)));
                         // a permit may be refused permanently, and others may be on other nodes
                         let next = others.find(|it| !gone.contains(&it.client()));
-                        let waits_for_room = is_spread || !still.is_empty();
+                        let waits_for_room = !still.is_empty();
                         still.extend(next.map(|it| wait(it, waits_for_room)));
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),
-                        // the nodes may have had no time to answer for the last permit
+                        // The nodes may have had no time to answer for the last permit. And a permanent error must not hide a
+                        // temporary one.
                         Err(error) if still.is_empty() => {
                             let has_no_reason =
                                 matches!(error, AcquireError::Deadline { .. }) || error.is_final();
@@ -247,7 +255,7 @@ impl Semaphore {
 /// Waits for one permit, and asks again after a temporary error. `TooManyLocks` counts as temporary only if the caller
 /// `waits_for_room`.
 async fn wait_for(
-    permit: Request,
+    permit: &Request,
     left: impl Fn() -> Duration,
     waits_for_room: bool,
 ) -> Result<Guard, AcquireError> {
@@ -255,7 +263,7 @@ async fn wait_for(
     loop {
         match acquire_in_time(permit.clone(), left()).await {
             Err(error) if may_pass(&error) && !left().is_zero() => {
-                _ = sleep_on(&permit, PAUSE.min(left())).await;
+                _ = sleep_on(permit, PAUSE.min(left())).await;
             }
             decided => return decided,
         }
@@ -277,7 +285,7 @@ const fn is_full(error: &AcquireError) -> bool {
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
 async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     let mut tries = Tries::new(permits);
-    let mut was_full = false;
+    let mut refused_as_full = 0;
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
         tries.waiting.retain(|(number, _)| *number >= first);
@@ -289,14 +297,15 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
             tries.waiting.rotate_left(start);
         }
-        if tried >= permits.len() || was_full {
+        if tried >= permits.len() || refused_as_full == MOST_WITHOUT_PAUSE {
+            refused_as_full = 0;
             let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);
             sleep(permits, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
         match tries.next(permits, PAUSE).await {
             Some((_, Ok(guard))) => return guard,
             Some((permit, Err(error))) => {
-                was_full = is_full(&error);
+                refused_as_full += usize::from(is_full(&error));
                 tries.waiting.push_back(permit);
             }
             None => {}

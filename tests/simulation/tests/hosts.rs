@@ -2677,7 +2677,7 @@ fn a_semaphore_reports_a_permanent_error_only_if_all_permits_have_one() {
     }));
 }
 
-/// The wait for the first permit fills the client, so each try of the search fails at once. The world panics in a busy loop.
+/// The wait for the first permit fills the client, so each try of the search fails at once. A busy loop would make the world panic.
 #[test]
 fn a_full_client_is_not_asked_for_all_permits_in_one_poll() {
     let world = Hosts::new(1, 0);
@@ -2685,5 +2685,24 @@ fn a_full_client_is_not_asked_for_all_permits_in_one_poll() {
     world.freeze(0, INTERVAL);
     let permits = Semaphore::new(&client, "gpu", 65_536);
     world.run(async move { permits.acquire_within(SECOND / 2).await.unwrap_err() });
-    assert!(client.metrics().failed < 100, "{}", client.metrics().failed);
+    assert!(
+        client.metrics().failed < 10_000,
+        "{}",
+        client.metrics().failed
+    );
+}
+
+/// The waiter begins with a random permit. Only the last one belongs to a client with room.
+#[test]
+fn a_full_client_does_not_keep_a_waiter_from_the_permit_of_another() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed);
+        let full = client_with_one_lock(&world, "127.0.0.1:1");
+        let [_, other] = client_for_each_node(&world);
+        let _own = world.run(full.lock("x").acquire()).unwrap();
+        let refused = (0..10).map(|number| full.lock(format!("gpu#{number}")));
+        let permits = Semaphore::over(refused.chain([other.lock("gpu#10")]));
+        let waiter = async move { permits.acquire_within(SECOND * 3 / 10).await };
+        world.run(waiter).is_ok()
+    }));
 }
