@@ -453,8 +453,8 @@ impl PrimaryWatch {
             let is_reset = is_given_up && named.epoch.is_some() && named.epoch < self.primary.epoch;
             if is_ours(&named) {
                 is_given_up = false;
-                // If a sentinel lowers its epoch, it was probably set up anew. If it has always had a lower one, it has missed a
-                // failback.
+                // A sentinel that lowers its epoch was probably set up anew. A sentinel whose epoch was always lower has missed
+                // a failback.
                 let is_lower = former.is_some_and(|it| named.epoch < it.epoch);
                 let is_set_up_anew = had_named_ours && named.epoch.is_some() && is_lower;
                 if is_set_up_anew || named.epoch > self.primary.epoch {

@@ -1086,8 +1086,8 @@ fn waits_for_clocks(cx: &Context, round: &Round) -> bool {
 
 /// In a cluster, the node that votes can change during a round.
 impl Acquisition {
-    /// The slots of a cluster have moved. A pending round asks the new node of the slot, unless it was redirected. A lock that
-    /// lacked a quorum tries again if the new node votes.
+    /// The slots of a cluster have moved. A pending round asks the new node of the slot, unless it was redirected. A round that
+    /// has won starts again there. A lock that lacked a quorum tries again if the new node votes.
     pub(crate) fn follow_slot(&mut self, cx: &mut Context) -> Next {
         let group = cx.group(&self.request.keys, cx.nodes.eligible);
         match &mut self.state {

@@ -104,7 +104,8 @@ impl FormerHolder {
     }
 
     /// How much longer a waiter whose round has won must wait for the former holder. `None` if the round has not won, if the wait
-    /// is over, or if a quorum has granted without the nodes in `deleted_on`. A later grant can therefore end the wait.
+    /// is over, or if a quorum has granted without the nodes in `deleted_on`. A later grant can therefore end the wait, unless
+    /// there is only one voter.
     pub(crate) fn delay(&self, now: Instant, round: &Round) -> Option<Duration> {
         // in a cluster, the only voter may have got the slot from a node in `deleted_on`
         let needs_deleted = round.group.voters.len() == 1

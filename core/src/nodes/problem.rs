@@ -63,8 +63,7 @@ pub enum Problem {
     Overloaded,
     /// The node does not vote for new locks yet, because it may have lost keys or its clock is wrong.
     Quarantined(Quarantine),
-    /// Another server had the key when a host began to wait for its turn to run a job. The new server may have had a mark that
-    /// this host has not seen.
+    /// The server of the key has changed while a host waited to run a job. The host may have missed a mark on the new server.
     Replaced,
     /// The node is the same server as another node with this name, as their run ids show. A server must not vote twice, so only
     /// the other node votes.
@@ -207,7 +206,7 @@ impl fmt::Display for Problem {
             Self::TokenTooLow => f.write_str("another client acquired the lock meanwhile"),
             Self::Overloaded => f.write_str("too many commands are waiting for its answer"),
             Self::Quarantined(quarantine) => quarantine.fmt(f),
-            Self::Replaced => f.write_str("the server of the key has changed while this host waited, by a restart, a failover or a move of its slot"),
+            Self::Replaced => f.write_str("the server of the key has changed while this host waited: it was restarted or replaced, or the slot has moved"),
             Self::SameServer(other) => write!(
                 f,
                 "is the same server as {other}, and one server must not vote twice: give another \

@@ -61,8 +61,8 @@ impl Nodes {
         }
         let changed = self.compare_clocks(now, config, commands);
         // Our keys may be gone if the server has changed. A single node may also have been a replica while we were disconnected.
-        // A cluster skips both checks: a new primary is another node there, and a restarted node may have old copies of keys
-        // that have moved.
+        // But a client of a cluster renews in neither case: a new primary is another node there, and a restarted node may have
+        // old copies of keys that have moved.
         let is_new = (replaced.is_some() || self.members.len() == 1) && config.cluster.is_none();
         (changed, is_new || has_jumped)
     }
