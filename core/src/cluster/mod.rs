@@ -67,20 +67,17 @@ impl Cluster {
         node: NodeId,
         asking: bool,
     ) {
-        // A primary is not kept for long, because it may be dead. Redirected commands wait for it until the client drops it.
+        // after `MOVED`, the time is short: the node may be dead, and redirected commands wait until the client drops it
         let soon = now + config.timing.stall_after;
-        if self.primaries.contains(node) {
-            self.kept_until
-                .entry(node)
-                .and_modify(|it| *it = soon.min(*it));
-        } else if asking {
-            // the node may have one of our keys before it has a slot
+        if asking {
+            // the node may have one of our keys while it has no slot
             self.kept_until
                 .insert(node, now + config.max_ttl.as_duration());
-        } else {
+        } else if self.primaries.insert(node) {
             // the next map may come from a node that has not heard of this primary yet
-            self.primaries.insert(node);
             self.kept_until.insert(node, soon);
+        } else if let Some(until) = self.kept_until.get_mut(&node) {
+            *until = soon.min(*until);
         }
     }
 

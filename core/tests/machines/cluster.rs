@@ -2442,6 +2442,24 @@ fn a_try_outlasts_a_pause_of_an_importing_node() {
     assert!(has_acquired(&mut world));
 }
 
+/// `c` is a primary when `ASK` names it. Then it gives its only slot away, and goes on importing that of `foo`.
+#[test]
+fn an_importing_node_that_loses_its_last_slot_is_kept() {
+    let mut world = World::new(&["a"]);
+    let before = World::slots(&[(0, 0, "c"), (1, 8_191, "a"), (8_192, 16_383, "b")]);
+    run_during(&mut world, 0..1_000, |_| Some(before.clone()));
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", &World::ask("c"));
+    world.sent("c");
+    world.receive("c", &("+OK\r\n".to_owned() + DONE));
+    want_map(&mut world);
+    let after = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    run_during(&mut world, 1_000..4_000, |_| Some(after.clone()));
+    assert_eq!(world.client.primaries().len(), 2);
+    assert!(world.find("c").is_some());
+}
+
 fn has_acquired(world: &mut World) -> bool {
     let events = world.events();
     events.iter().any(|it| matches!(it, Event::Acquired(_)))
