@@ -77,6 +77,9 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that
 /// is put aside, or whose thread is blocked, may get up to ten permits, and more with several shards. The client renews them all.
 ///
+/// Each wait and each try counts as a lock of its client. Leave room for ten of them for each caller
+/// ([`Limits::locks`](quorlock_driver::Limits::locks)), or the caller may miss a free permit.
+///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a
 /// second. So a lone caller may need 25 s to find the one that has become free among 1,000.
@@ -144,9 +147,6 @@ impl Semaphore {
     /// [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
     /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
     /// permits that the caller has waited for count, and an earlier temporary error replaces a last error of `Deadline`.
-    ///
-    /// If all permits belong to one client, and that client has too many locks at the start, this fails at once. With several
-    /// clients, it waits for room.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -180,14 +180,10 @@ impl Semaphore {
             return Ok(guard);
         }
         // the first permit that is granted is ours, and the others are released
-        let wait = |permit: &Request, waits_for_room| {
+        let wait = |permit: &Request, is_waiting| {
             let permit = permit.clone();
-            Box::pin(async move { (wait_for(&permit, left, waits_for_room).await, permit) })
+            Box::pin(async move { (wait_for(&permit, left, is_waiting).await, permit) })
         };
-        // if one of several clients is full, the permits of the others may still become free
-        let has_other_client =
-            |it: &[Request]| matches!(it, [one, next] if one.client() != next.client());
-        let is_spread = self.permits.windows(2).any(has_other_client);
         let mut others = permits.iter();
         let mut waiting = select_all(others.by_ref().take(1).map(|it| wait(it, false)));
         let waits_for = AtomicUsize::new(1);
@@ -203,6 +199,8 @@ impl Semaphore {
         let mut span = STEP;
         let mut step = pause(span);
         let (mut contended, mut outage, mut gone) = (None, None, Vec::new());
+        // the first permits whose client was full; the next step waits for them, because no search or visit tries them
+        let mut skipped = Vec::new();
         loop {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
@@ -210,14 +208,11 @@ impl Semaphore {
                     if matches!(decided, Err(AcquireError::Closed)) {
                         gone.push(permit.client());
                     }
-                    let was_full = decided.as_ref().is_err_and(is_full);
-                    let gives_up = left().is_zero() || was_full && !is_spread && still.is_empty();
-                    if decided.is_err() && !gives_up {
-                        still.extend(was_full.then(|| wait(&permit, true)));
+                    if decided.is_err() && !left().is_zero() {
                         // a permit may be refused permanently, and others may be on other nodes
                         let next = others.find(|it| !gone.contains(&it.client()));
-                        let waits_for_room = !still.is_empty();
-                        still.extend(next.map(|it| wait(it, waits_for_room)));
+                        let is_waiting = !still.is_empty();
+                        still.extend(next.map(|it| wait(it, is_waiting)));
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),
@@ -232,6 +227,9 @@ impl Semaphore {
                         Err(error @ AcquireError::Unreachable { .. }) => outage = Some(error),
                         Err(error @ AcquireError::Contended { .. }) => contended = Some(error),
                         Err(error) if !error.is_final() => outage = outage.or(Some(error)),
+                        Err(error) if is_full(&error) && skipped.len() < MOST => {
+                            skipped.push(permit);
+                        }
                         Err(_) => {}
                     }
                     waiting = select_all(still);
@@ -240,6 +238,7 @@ impl Semaphore {
                 Either::Right((Either::Right(_), still)) => {
                     let mut all = still.into_inner();
                     if !left().is_zero() {
+                        all.extend(skipped.drain(..).map(|it| wait(&it, true)));
                         let more = all.len().min(MOST.saturating_sub(all.len()));
                         all.extend(others.by_ref().take(more).map(|it| wait(it, true)));
                     }
@@ -253,13 +252,13 @@ impl Semaphore {
 }
 
 /// Waits for one permit, and asks again after a temporary error. `TooManyLocks` counts as temporary only if the caller
-/// `waits_for_room`.
+/// `is_waiting` for other permits.
 async fn wait_for(
     permit: &Request,
     left: impl Fn() -> Duration,
-    waits_for_room: bool,
+    is_waiting: bool,
 ) -> Result<Guard, AcquireError> {
-    let may_pass = |error: &AcquireError| !error.is_final() || waits_for_room && is_full(error);
+    let may_pass = |error: &AcquireError| !error.is_final() || is_waiting && is_full(error);
     loop {
         match acquire_in_time(permit.clone(), left()).await {
             Err(error) if may_pass(&error) && !left().is_zero() => {

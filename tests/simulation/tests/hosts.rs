@@ -2706,3 +2706,18 @@ fn a_full_client_does_not_keep_a_waiter_from_the_permit_of_another() {
         world.run(waiter).is_ok()
     }));
 }
+
+/// The first two permits belong to a full client, and a rival holds the third.
+#[test]
+fn a_full_client_does_not_hide_that_waiting_helps() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed);
+        let full = client_with_one_lock(&world, "127.0.0.1:1");
+        let [[_, other], [_, rival]] = [(); 2].map(|()| client_for_each_node(&world));
+        let _own = world.run(full.lock("x").acquire()).unwrap();
+        let _held = world.run(rival.lock("c").acquire()).unwrap();
+        let permits = Semaphore::over([full.lock("a"), full.lock("b"), other.lock("c")]);
+        let waiter = async move { permits.acquire_within(SECOND * 2 / 5).await };
+        !world.run(waiter).unwrap_err().is_final()
+    }));
+}
