@@ -59,7 +59,8 @@ impl Cluster {
         }
     }
 
-    /// A redirect has named this node, by `ASK` if `asking` is set. Decides how long the client keeps it without a slot in the map.
+    /// A redirect has named this node: `ASK` if `asking` is set, and otherwise `MOVED`, which makes it a primary. Decides how long
+    /// the client keeps the node if no map gives it a slot.
     pub(crate) fn note_redirect(
         &mut self,
         now: Instant,
