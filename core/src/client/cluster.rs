@@ -61,7 +61,7 @@ impl CoreClient {
         }
         let mut config = self.config.cluster.as_ref()?.node.clone();
         config.name = alloc::format!("{endpoint}");
-        let node = self.locks.cx.nodes.add()?;
+        let node = self.locks.cx.nodes.add(self.locks.cx.now)?;
         let mut link = Link::new(config, Some(endpoint), &self.config);
         // this node may replace a primary that has failed while the password changes
         link.last_accepted = self.links.iter().filter_map(|it| it.last_accepted).max();

@@ -154,9 +154,11 @@ impl Nodes {
     }
 
     /// Adds a node that is being connected. `None` if there is no room for another node.
-    pub(crate) fn add(&mut self) -> Option<NodeId> {
+    pub(crate) fn add(&mut self, now: Instant) -> Option<NodeId> {
         let free = NodeSet::first(MAX_NODES).difference(self.members);
-        let node = free.iter().next()?;
+        // a former node that is unconfirmed keeps its id if there is another one, so that `close` can name it
+        let unused = free.difference(self.unconfirmed(now));
+        let node = unused.iter().chain(free).next()?;
         let new = NodeEntry::new();
         match self.entries.get_mut(node.index()) {
             Some(entry) => *entry = new,
@@ -464,9 +466,10 @@ impl Nodes {
         }
     }
 
-    /// Nodes that may still have one of our keys, or lack a mark, although the release has ended.
+    /// Nodes that may still have one of our keys, or lack a mark, although the release has ended. Former nodes of a cluster count
+    /// too, because their keys have moved on with their slots.
     pub(crate) fn unconfirmed(&self, now: Instant) -> NodeSet {
-        self.filter(self.members, |it| it.unconfirmed_until > now)
+        self.filter(NodeSet::first(MAX_NODES), |it| it.unconfirmed_until > now)
     }
 
     /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more.

@@ -2530,3 +2530,30 @@ fn the_grant_of_a_former_primary_does_not_outweigh_the_refusal_of_the_new_one() 
     world.receive("a", HELD);
     assert!(!has_acquired(&mut world));
 }
+
+/// `b` refuses to delete the key, which then moves to `a` with its slot. Later, the cluster may get a new primary.
+#[test]
+fn a_refused_release_stays_unconfirmed_after_its_node_has_left() {
+    for has_new_primary in [false, true] {
+        let mut world = releasing();
+        let b = world.node("b");
+        world.receive("b", "-NOPERM no permissions to run 'del'\r\n");
+        world.break_off("b");
+        world.to(3_000);
+        world.tell_slots("a", &[(0, 16_383, "a")]);
+        assert_eq!(world.find("b"), None);
+        if has_new_primary {
+            world.acquire("bar", Wait::Try);
+            world.sent("a");
+            world.receive("a", "-MOVED 5061 c:1\r\n");
+            assert!(world.find("c").is_some());
+        }
+        world.client.close(world.now, world.now);
+        let closed = world.events().into_iter().find_map(|event| match event {
+            Event::Closed(closed) => Some(closed),
+            _ => None,
+        });
+        assert_eq!(closed.unwrap().unconfirmed, b.into());
+        assert_eq!(world.client.name(b), Some("b:1"));
+    }
+}
