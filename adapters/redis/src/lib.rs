@@ -43,6 +43,8 @@
 //!   above [`Replication::longest_delay`]. Otherwise a slow replica makes locks and your commands time out. With `fsync`, give the
 //!   locks a connection of their own.
 //! - Leases are renewed only while the runtime of your connection runs. A holder is still told in time if it loses its lock.
+//! - If your runtime ends while redis-rs connects again, tokio may panic on a thread of quorlock. With `panic = "abort"`, your
+//!   program then aborts. Calling [`Client::close`] first avoids that, unless your own commands have also waited for the reconnect.
 //! - Servers can't tell waiters that a lock is free. Waiters ask again after pauses of 5 to 200 ms. So they rarely get a lock that
 //!   the tasks of another client want without a break. Use [`Fairness::QUEUE`] for such locks.
 //! - If a connection ends, a command that is still on its way can't be stopped. The server refuses it after its deadline,
