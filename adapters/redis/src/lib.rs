@@ -38,7 +38,8 @@
 //!   hide a loss. A longer `set_response_timeout` makes that rarer.
 //! - After a connection has ended unnoticed, the next `try_acquire` fails, although the server may have been back for seconds. With
 //!   `?protocol=resp3` in the URL, redis-rs connects again by itself, which avoids this.
-//! - Your commands and those of the locks wait for each other. So a big reply delays a renewal.
+//! - Your commands and those of the locks wait for each other. So a big reply delays a renewal, and so does a blocking command such
+//!   as `BLPOP`. If a release waits for longer than the time limit for answers, it hides a loss.
 //! - **If grants wait for replicas, `WAIT` blocks your connection**, and your own commands with it. Set `set_response_timeout`
 //!   above [`Replication::longest_delay`]. Otherwise a slow replica makes locks and your commands time out. With `fsync`, give the
 //!   locks a connection of their own.
