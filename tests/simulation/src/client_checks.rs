@@ -226,6 +226,8 @@ pub(super) struct Facts {
     pub(super) lost: bool,
     /// Nodes that may have got the release twice. The second one finds no key.
     pub(super) broken: NodeSet,
+    /// Nodes that get the mark of a job, but have never had the key of its lock.
+    pub(super) only_marked: NodeSet,
 }
 
 /// Checks that a verdict is true.
@@ -235,19 +237,21 @@ pub(super) fn check_verdict(client: usize, released: &Released, facts: Facts) ->
         holding,
         lost,
         broken,
+        only_marked,
     } = facts;
     let report = &released.report;
+    let may_have_had = report.released.union(report.unknown);
     let wrong = match released.verdict {
         Verdict::Unverified { .. } | Verdict::Verified if lost => {
             Some("it had reported the loss".to_owned())
         }
         Verdict::Verified if holding >= needed => Some(format!("{holding} nodes still have it")),
         Verdict::Verified => {
-            let had = report.released.union(report.unknown).union(broken).len();
+            let had = may_have_had.union(broken).len();
             (had < needed).then(|| format!("only {had} nodes can have had it"))
         }
         Verdict::ExpiredEarlier => {
-            let had = report.released.union(report.unknown).len();
+            let had = may_have_had.difference(only_marked).len();
             (!lost && had >= needed).then(|| format!("{had} nodes may have had it"))
         }
         Verdict::Unverified { .. } => {
@@ -496,19 +500,30 @@ mod verdict_tests {
     use super::super::invariant::by_hand::{broken, locks};
     use super::*;
 
+    const FACTS: Facts = Facts {
+        needed: 2,
+        holding: 0,
+        lost: false,
+        broken: NodeSet::EMPTY,
+        only_marked: NodeSet::EMPTY,
+    };
+
     /// Whether this verdict passes the check, for a lock on three nodes with a quorum of two.
     fn told(verdict: Verdict<Instant>, report: ReleaseReport, holding: usize, lost: bool) -> bool {
+        let facts = Facts {
+            holding,
+            lost,
+            ..FACTS
+        };
+        passes(verdict, report, facts)
+    }
+
+    fn passes(verdict: Verdict<Instant>, report: ReleaseReport, facts: Facts) -> bool {
         let released = Released {
             lock: locks()[0],
             user_data: 0,
             verdict,
             report,
-        };
-        let facts = Facts {
-            needed: 2,
-            holding,
-            lost,
-            broken: NodeSet::EMPTY,
         };
         let found = broken(check_verdict(0, &released, facts));
         assert!(matches!(found, None | Some(Invariant::TrueVerdicts)));
@@ -560,6 +575,17 @@ mod verdict_tests {
                 "it was lost"
             );
         }
+    }
+
+    #[test]
+    fn i07_a_silent_node_that_never_had_the_key_does_not_count() {
+        let report = report(1, 1);
+        let facts = Facts {
+            only_marked: report.unknown,
+            ..FACTS
+        };
+        assert!(passes(Verdict::ExpiredEarlier, report, facts));
+        assert!(!passes(Verdict::ExpiredEarlier, report, FACTS));
     }
 
     #[test]

@@ -178,6 +178,11 @@ impl World<'_> {
             return Ok(());
         };
         let owner = wanted.grant.map(|it| OwnerName::of(it.owner));
+        let marked = owner.filter(|_| wanted.operation.finish == Finish::Done);
+        let only_marked = NodeSet::first(self.servers.len())
+            .iter()
+            .filter(|node| marked.is_some_and(|it| self.rounds.never_had_key(it, node.index())))
+            .collect();
         let holds = |server: &&Server| {
             let mut keys = wanted.operation.keys();
             let held =
@@ -189,6 +194,7 @@ impl World<'_> {
             holding: self.servers.iter().filter(holds).count(),
             lost: wanted.stage == Stage::Released { lost: true },
             broken: wanted.broken,
+            only_marked,
         };
         check_verdict(client, released, facts)
     }

@@ -137,6 +137,11 @@ impl Rounds {
         Ok(())
     }
 
+    /// Whether this node has never had the key of this owner. False in a cluster, where keys move.
+    pub(super) fn never_had_key(&mut self, owner: OwnerName, node: usize) -> bool {
+        !self.clustered && self.of(owner).granted >> node & 1 == 0
+    }
+
     /// A client has detached the lock of this owner.
     pub(super) fn detached(&mut self, owner: OwnerName) {
         self.of(owner).is_detached = true;
