@@ -15,6 +15,8 @@ pub(crate) struct ServerClock {
     low: i64,
     high: i64,
     pub(crate) at: Instant,
+    /// When the command of the last reading was sent.
+    asked: Instant,
 }
 
 impl ServerClock {
@@ -25,6 +27,7 @@ impl ServerClock {
             low: offset(sample.server_us, sample.heard),
             high: offset(sample.server_us, sample.asked).saturating_add(gained),
             at: sample.heard,
+            asked: sample.asked,
         }
     }
 
@@ -45,14 +48,13 @@ impl ServerClock {
         }
         if !ahead.is_zero() {
             // keep the old bounds after a step within the margin, so that many small steps add up to a jump
-            let at = new.at;
-            *self = Self { low, high, at };
+            *self = Self { low, high, ..new };
             return None;
         }
         *self = Self {
             low: new.low.max(low),
             high: new.high.min(high),
-            at: new.at,
+            ..new
         };
         None
     }
@@ -74,9 +76,10 @@ impl ServerClock {
         self.high.saturating_sub_unsigned(most_us) > self.low
     }
 
-    /// How long ago the client last read this clock.
+    /// How long ago the client last asked for this clock. The time of the answer would not do: if our own clock jumps while an
+    /// answer is on its way, that answer does not correct the bounds.
     pub(crate) fn age(&self, now: Instant) -> Duration {
-        now.duration_since(self.at)
+        now.duration_since(self.asked)
     }
 
     /// The least possible difference between two clocks.

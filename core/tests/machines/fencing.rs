@@ -740,6 +740,21 @@ fn a_token_from_an_old_reading_of_the_clock_needs_a_script() {
     }
 }
 
+/// The client's clock steps forward while a reply is on its way. That reply fits the old reading, so it can't show the step.
+#[test]
+fn a_token_from_a_slow_reading_of_the_clock_needs_a_script() {
+    let mut world = world_of(&[0], true);
+    world.now = at(u64::from(fenced(1).max_ttl.as_millis()));
+    let sample = ClockSample {
+        asked: at(1),
+        heard: world.now,
+        server_us: EPOCH + 1_000,
+    };
+    world.set.handle_clock(world.now, node(0), sample);
+    world.acquire(Wait::Try);
+    world.command(Operation::Acquire);
+}
+
 /// Nodes that send messages, and grant a free lock without a script.
 fn publishing(count: usize) -> World {
     let mut world = World::unconnected(&fenced(count));
