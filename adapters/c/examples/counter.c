@@ -44,9 +44,9 @@ static void fail(const char *subject, const char *reason) {
     exit(1);
 }
 
-/* Starts to connect to `ip:port`. If that fails, the client tries again after a timeout. This takes no host name, because
+/* Starts to connect to `ip:port`. Returns 0, or the error if that fails at once. This takes no host name, because
  * looking one up would block the loop. */
-static void dial(int node, const char *address) {
+static int dial(int node, const char *address) {
     char host[256];
     const char *colon = strrchr(address, ':');
     struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, *found = NULL;
@@ -54,14 +54,17 @@ static void dial(int node, const char *address) {
     if (!colon || getaddrinfo(host, colon + 1, &hints, &found))
         fail(address, "expected IP:PORT");
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd >= 0) {
+    int error = fd < 0 ? errno : 0;
+    if (!error) {
         /* a command is one small write that must not wait for the next one */
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
-        connect(fd, found->ai_addr, found->ai_addrlen);
+        if (connect(fd, found->ai_addr, found->ai_addrlen) && errno != EINPROGRESS)
+            error = errno;
     }
     freeaddrinfo(found);
     hang_up(node);
     sockets[node] = (struct pollfd){.fd = fd, .events = POLLIN | POLLOUT};
+    return error;
 }
 
 static ptrdiff_t sink(void *socket, const uint8_t *bytes, size_t len) {
@@ -148,10 +151,15 @@ int main(int argc, char **argv) {
     for (;;) {
         struct quorlock_output next = quorlock_poll(client);
         switch (next.what) {
-        case QUORLOCK_CONNECT:
+        case QUORLOCK_CONNECT: {
             conns[next.node] = next.conn;
-            dial((int)next.node, argv[5 + next.node]);
+            int error = dial((int)next.node, argv[5 + next.node]);
+            if (error) {
+                quorlock_disconnected(client, now(), next.conn, strerror(error));
+                hang_up((int)next.node);
+            }
             continue;
+        }
         case QUORLOCK_DISCONNECT:
             hang_up((int)next.node);
             continue;

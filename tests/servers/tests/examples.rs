@@ -129,6 +129,21 @@ fn the_loops_with_raw_sockets_do_not_report_a_closed_port_as_connected() {
     }
 }
 
+/// TCP has no route to a broadcast address, so `connect` fails at once. The socket is then writable, and shows no error.
+#[test]
+fn the_example_in_c_says_why_it_could_not_start_to_connect() {
+    let directory = tempfile::tempdir().unwrap();
+    let locked = || Server::start(&Options::new().with_password("a word"));
+    let servers = [locked(), locked()];
+    let mut program = Command::new(c_example());
+    program.arg(directory.path().join("counter"));
+    program.args(["1", "0", "2000", "255.255.255.255:1"]);
+    let ran = program.args(addresses(&servers)).output().unwrap();
+    let errors = String::from_utf8(ran.stderr).unwrap();
+    let is_plain = errors.contains("Network is unreachable") && !errors.contains("TLS");
+    assert!(is_plain, "{errors}");
+}
+
 /// The read blocks for longer than the lease, and the loop renews nothing meanwhile. Another holder has written 20 by then.
 #[test]
 fn the_example_in_c_does_not_write_after_a_slow_read() {
