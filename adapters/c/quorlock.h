@@ -94,7 +94,7 @@ size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t no
  * or without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes
  * are silent. A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
  * the lock. Returns UINT64_MAX if the request is not valid, the client is closed, or it already has 100,000 locks and
- * requests: then no output follows. */
+ * requests, or about as many pending releases: then no output follows. */
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,
                           uint64_t wait_ms);
 /* Releases a lock that was granted, even if it was lost since, and returns 0. QUORLOCK_RELEASED follows. Returns -1 for any
