@@ -19,7 +19,7 @@ if is_mark and ARGV[3] ~= '0' then
   lease = math.min(tonumber(lease), math.max(2000, math.ceil((ARGV[3] - us) / 1000)))
 end
 local refusal = not is_mark and refuse_command(KEYS[locks + 1])
--- A client repeats only a mark, or the return of a key after a failed adoption.
+-- This is for a repeated mark. The return of a key after a failed adoption counts as an adoption, so its repeat is refused.
 local may_be_repeated = locks == 1 and not has_token and not adopts
 if not refusal and longest and may_be_repeated and redis.call('GET', KEYS[1]) == ARGV[1] then
   -- A repeated command writes again, because WAIT only counts the replicas of this connection's writes. A full server refuses SET.

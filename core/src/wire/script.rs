@@ -38,7 +38,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "eef93d180f06a5d4f4e99cbfb1852fbc8fd9ec93",
+    sha: "02d65f97c9512c8b7736cc26bb826d796455c662",
     text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
 };
 
