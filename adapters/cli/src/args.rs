@@ -602,13 +602,14 @@ pub(crate) struct RunArgs {
     /// Run CMD once per interval, even if several hosts start it.
     ///
     /// For a job that cron starts on several hosts: one host runs CMD, and the others end with 0. If CMD fails, the next host tries
-    /// it. The clocks of the hosts may differ by a little less than half of the interval. With 0, CMD is never skipped.
+    /// it. The clocks of the hosts may differ by a little less than half of the interval. With 0, CMD runs under a plain lock. If
+    /// an earlier run has marked the job as done, that mark blocks the lock until it ends or `quorlock unlock` removes it.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<99>, conflicts_with_all = ["at_least", "keys"])]
     pub(crate) every: Option<Duration>,
 
     /// Skip CMD if a successful run started less than DURATION ago, or ended less than a quarter of DURATION ago.
     ///
-    /// Like --every, for hosts that try more often than CMD should run. With 0, CMD is never skipped.
+    /// Like --every, for hosts that try more often than CMD should run. With 0, CMD runs under a plain lock, as with --every 0.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<49>, conflicts_with = "keys")]
     pub(crate) at_least: Option<Duration>,
 
