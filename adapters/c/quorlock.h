@@ -1,8 +1,8 @@
 /* Distributed locks on Redis and Valkey, for an event loop in C. examples/counter.c has such a loop.
  *
  * The caller reads and writes the sockets, and passes the time to each call. Two threads must not use a client at the
- * same time. `now` and `at` are in nanoseconds, and arguments that end in `_ms` are in milliseconds. Use one clock that never
- * steps back and goes on while the machine is suspended, such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says
+ * same time. `now` and `at` are in nanoseconds, and arguments that end in `_ms` are in milliseconds. Use one clock that is never
+ * set and goes on while the machine is suspended, such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says
  * so, or if its length is 0. The client keeps no pointer after a call. An id of a lock or a connection may be 0.
  *
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 /// A point in time, in nanoseconds since an origin that the caller chooses.
 ///
-/// The core never reads a clock: its caller passes the time as `now`. Leases end by this clock, so it must meet three conditions:
+/// The core never reads a clock: its caller passes the time as `now`. Leases end by this clock, so it must meet four conditions:
 ///
 /// * It goes on while the machine is suspended, because leases on a server go on as well. On Linux that is `CLOCK_BOOTTIME`, and
 ///   not `std::time::Instant`, which stops.
@@ -17,6 +17,8 @@ use core::time::Duration;
 ///   locks are lost at once, with
 ///   [`LeaseLostCause::ClockWentBack`](crate::event::LeaseLostCause). The client gets no locks until the clock has passed its
 ///   highest value again. If several threads use the client, read the clock after you have locked the mutex.
+/// * It does not step forward unless that time has really passed. So a wall clock does not fit. A step ends the quarantine of a
+///   node early, and two clients may then hold a lock.
 /// * It counts nanoseconds. [`since_origin`](Self::since_origin) takes a `Duration`, so that you can't confuse units. If the
 ///   clock is too slow, the clocks of the servers seem to jump forward
 ///   ([`QuarantineCause::ClockJumped`](crate::QuarantineCause)), but the client only notices that when servers answer.
