@@ -109,12 +109,16 @@ impl SeedAnswers {
 
 /// The ids of the primaries and replicas in a node's map of slots. Each entry is `[first, last, [host, port, id], ..]`.
 async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<Vec<u8>>> {
+    let in_cluster = node.info().in_cluster;
     node.call(&[b"CLUSTER", b"SLOTS"], |reply| {
+        if reply.as_error().is_some() && !in_cluster {
+            let why = "it refuses CLUSTER SLOTS, and may not belong to a cluster";
+            return Err(io::Error::other(why));
+        }
         let entries = reply.as_items().into_iter().flatten();
         let nodes = entries.filter_map(|it| it.as_items()).flatten();
-        nodes
-            .filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(<[u8]>::to_vec))
-            .collect()
+        let ids = nodes.filter_map(|it| it.as_items()?.nth(2)?.as_bytes().map(<[u8]>::to_vec));
+        Ok(ids.collect())
     })
-    .await
+    .await?
 }

@@ -97,6 +97,20 @@ fn status_fails_if_the_urls_lead_to_different_clusters() {
     assert!(ran.stderr.contains(&down), "{}", ran.stderr);
 }
 
+/// The client does not need this seed yet, and would refuse it when it does.
+#[test]
+fn status_warns_of_a_seed_that_is_in_no_cluster() {
+    let servers = [
+        Server::start(&Options::new()),
+        whole_cluster(Options::new()),
+    ];
+    let urls = servers.each_ref().map(Server::url);
+    let ran = outcome(quorlock_on("status", &urls, &["--cluster"]));
+    assert_eq!(ran.code(), 0, "{} {}", ran.stdout, ran.stderr);
+    let warning = format!("{}: it refuses CLUSTER SLOTS", servers[0].address());
+    assert!(ran.stderr.contains(&warning), "{}", ran.stderr);
+}
+
 /// They would take the cluster that answers first for the only one, and miss the holder on the other.
 #[test]
 fn no_lock_is_read_or_removed_if_the_urls_lead_to_different_clusters() {
