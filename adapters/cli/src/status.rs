@@ -126,7 +126,7 @@ async fn ask_nodes(
                 if lead > args.nodes.max_ttl.as_duration() && !unlock {
                     complain(format_args!(
                         "node {} has a token counter that is {} ahead of its clock, so a clock is or was wrong. Until the \
-                         clock passes the counter, the failure of another node may block some keys",
+                         clock passes the counter, some keys may be blocked whenever a quorum needs this node",
                         node.name,
                         report::span(lead)
                     ));
