@@ -192,6 +192,23 @@ mod tests {
         }
     }
 
+    /// The server has read its clock just before it answered, so this reading alone would allow a clock that is a second ahead.
+    #[test]
+    fn a_slow_answer_does_not_hide_a_later_jump() {
+        let mut clock = first(sample(0, 100, 50, 0));
+        let slow = sample(1_000, 1_000_000, 999_950, 0);
+        assert_eq!(clock.follow(slow, Drift::DEFAULT), None);
+        let jumped = sample(1_000_100, 1_000_200, 1_000_150, 500_000);
+        assert!(clock.follow(jumped, Drift::DEFAULT).is_some());
+    }
+
+    #[test]
+    fn a_step_within_the_margin_keeps_the_lower_bound() {
+        let mut clock = first(sample(0, 0, 0, 0));
+        assert_eq!(clock.follow(sample(0, 0, 0, 1_000), Drift::DEFAULT), None);
+        assert_eq!(clock.at_least(Instant::ORIGIN), EPOCH);
+    }
+
     #[test]
     fn an_answer_that_comes_faster_tells_more() {
         let mut clock = first(sample(0, 100, 50, 0));
