@@ -433,7 +433,8 @@ impl fmt::Display for Warning {
 /// See [`Event::Closed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
-    /// Nodes that have not confirmed a release. They may keep our keys until the leases end, or lack the mark of a job.
+    /// Nodes that have not confirmed a release. They may keep our keys until the leases end, or lack the mark of a job. In
+    /// a cluster, this may include a node that has left. Its keys may now be on another node.
     pub unconfirmed: NodeSet,
 }
 

@@ -112,7 +112,7 @@ async fn node_ids(mut node: AdminConnection) -> io::Result<HashSet<Vec<u8>>> {
     let in_cluster = node.info().in_cluster;
     node.call(&[b"CLUSTER", b"SLOTS"], |reply| {
         if reply.as_error().is_some() && !in_cluster {
-            let why = "it refuses CLUSTER SLOTS, and may not belong to a cluster";
+            let why = "it refuses CLUSTER SLOTS, so it is probably in no cluster";
             return Err(io::Error::other(why));
         }
         let entries = reply.as_items().into_iter().flatten();
