@@ -7,6 +7,7 @@
 )]
 
 use core::time::Duration;
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -112,36 +113,33 @@ fn the_example_in_c_logs_in() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "1\n");
 }
 
+/// Runs a loop whose first node is at `address`, and whose other nodes refuse the login. Its errors must have this `reason`, and
+/// must not blame TLS.
+fn assert_connect_fails(program: impl AsRef<OsStr>, address: &str, reason: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let locked = || Server::start(&Options::new().with_password("a word"));
+    let servers = [locked(), locked()];
+    let mut program = Command::new(program);
+    program.arg(directory.path().join("counter"));
+    program.args(["1", "0", "2000", address]);
+    let ran = program.args(addresses(&servers)).output().unwrap();
+    let errors = String::from_utf8(ran.stderr).unwrap();
+    let is_plain = errors.contains(reason) && !errors.contains("TLS");
+    assert!(is_plain, "{errors}");
+}
+
 /// A socket is writable after a failed connect too. The client would blame TLS if it were told that the connection stood.
 #[test]
 fn the_loops_with_raw_sockets_do_not_report_a_closed_port_as_connected() {
-    let directory = tempfile::tempdir().unwrap();
-    let locked = || Server::start(&Options::new().with_password("a word"));
-    let (first, second) = (locked(), locked());
-    let nodes = [first.address(), second.address()].map(|it| it.to_string());
     for program in [c_example(), example("mio")] {
-        let mut program = Command::new(program);
-        program.arg(directory.path().join("counter"));
-        let program = program.args(["1", "0", "2000", "127.0.0.1:1"]).args(&nodes);
-        let errors = String::from_utf8(program.output().unwrap().stderr).unwrap();
-        let is_plain = errors.contains("Connection refused") && !errors.contains("TLS");
-        assert!(is_plain, "{errors}");
+        assert_connect_fails(program, "127.0.0.1:1", "Connection refused");
     }
 }
 
 /// TCP has no route to a broadcast address, so `connect` fails at once. The socket is then writable, and shows no error.
 #[test]
 fn the_example_in_c_says_why_it_could_not_start_to_connect() {
-    let directory = tempfile::tempdir().unwrap();
-    let locked = || Server::start(&Options::new().with_password("a word"));
-    let servers = [locked(), locked()];
-    let mut program = Command::new(c_example());
-    program.arg(directory.path().join("counter"));
-    program.args(["1", "0", "2000", "255.255.255.255:1"]);
-    let ran = program.args(addresses(&servers)).output().unwrap();
-    let errors = String::from_utf8(ran.stderr).unwrap();
-    let is_plain = errors.contains("Network is unreachable") && !errors.contains("TLS");
-    assert!(is_plain, "{errors}");
+    assert_connect_fails(c_example(), "255.255.255.255:1", "Network is unreachable");
 }
 
 /// The read blocks for longer than the lease, and the loop renews nothing meanwhile. Another holder has written 20 by then.
