@@ -71,6 +71,7 @@ enum CommandKind<T> {
     Subscribe(T),
     /// Answered by pushes or by one error, and then by the reply to [`MARKER`].
     Unsubscribe {
+        channel: Box<[u8]>,
         was_refused: bool,
     },
 }
@@ -78,7 +79,7 @@ enum CommandKind<T> {
 /// What a session has read.
 #[derive(Clone, Copy, Debug)]
 pub enum Received<'a, T> {
-    /// The server sends no more messages on this channel of a hash slot, because we unsubscribed or the slot has left the node.
+    /// The server sends no more messages on this channel of a hash slot, because the slot has left the node.
     ChannelEnded(&'a [u8]),
     /// A message on a channel: first the channel, then the message.
     Message(&'a [u8], &'a [u8]),
@@ -173,7 +174,11 @@ impl<T> Session<T> {
     pub fn send_unsubscribe(&mut self, now: Instant, command: &[u8]) {
         self.out.extend_from_slice(command);
         self.out.extend_from_slice(MARKER);
-        self.expect(now, CommandKind::Unsubscribe { was_refused: false });
+        let kind = CommandKind::Unsubscribe {
+            channel: first_argument(command).unwrap_or_default(),
+            was_refused: false,
+        };
+        self.expect(now, kind);
     }
 
     /// Whether the server [needs nudges](ServerInfo::needs_nudges). Unlike [`info`](Self::info), this works during the handshake.
@@ -240,7 +245,7 @@ impl<T> Session<T> {
                 continue;
             }
             self.answered = now;
-            let Some(Expected { kind, sent }) = self.queue.pop_front() else {
+            let Some(Expected { mut kind, sent }) = self.queue.pop_front() else {
                 break Err(SessionError::Unasked);
             };
             match kind {
@@ -252,10 +257,11 @@ impl<T> Session<T> {
                 CommandKind::Unsubscribe { .. } if matches!(reply.value(), Value::Map(_)) => {
                     continue;
                 }
-                CommandKind::Unsubscribe { was_refused: false }
-                    if reply.value().as_error().is_some() =>
-                {
-                    let kind = CommandKind::Unsubscribe { was_refused: true };
+                CommandKind::Unsubscribe {
+                    ref mut was_refused,
+                    ..
+                } if !*was_refused && reply.value().as_error().is_some() => {
+                    *was_refused = true;
                     self.queue.push_front(Expected { sent, kind });
                     continue;
                 }
@@ -432,6 +438,13 @@ impl<T> fmt::Debug for Session<T> {
     }
 }
 
+/// The word after the name of an encoded command.
+fn first_argument(command: &[u8]) -> Option<Box<[u8]>> {
+    let mut decoder = Decoder::default();
+    let words = decoder.decode(command).ok()??;
+    Some(words.value().as_items()?.nth(1)?.as_bytes()?.into())
+}
+
 /// Reads a push: a message, or the answer to a subscription, which arrives in order with the replies. Ignores other pushes, such
 /// as the invalidation of a cached key.
 fn read_push<T>(
@@ -456,7 +469,14 @@ fn read_push<T>(
                 on(Received::Reply(tag, push, sent));
             }
         }
-        b"sunsubscribe" => on(Received::ChannelEnded(text())),
+        b"sunsubscribe" => {
+            // the answer to our own command must not end a subscription that we have sent behind it
+            let (ended, oldest) = (text(), queue.front().map(|it| &it.kind));
+            if !matches!(oldest, Some(CommandKind::Unsubscribe { channel, .. }) if **channel == *ended)
+            {
+                on(Received::ChannelEnded(ended));
+            }
+        }
         _ => {}
     }
 }

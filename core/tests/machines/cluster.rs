@@ -1331,6 +1331,46 @@ fn no_answer_to_an_unsubscribe_reaches_another_command() {
     }
 }
 
+/// A lock of several keys does not keep a subscription during its first round. So it may subscribe again before the server has
+/// confirmed the end of the old subscription.
+#[test]
+fn a_subscription_right_behind_an_unsubscribe_is_ended_later() {
+    let (mut world, waiter) = waiter();
+    world.client.cancel(world.now, waiter);
+    world.to(999 + LISTEN_ON);
+    let keys = Keys::new(["foo", "{foo}2"]).unwrap();
+    let request = AcquireRequest {
+        wait: Wait::Forever,
+        auto_extend: false,
+        ..AcquireRequest::all(keys, Ttl::from_millis(10_000))
+    };
+    let lock = world.client.acquire(world.now, request).unwrap();
+    let mut scripts = [HELD, DONE, ":1\r\n"].into_iter();
+    let mut for_foo = Vec::new();
+    for millis in [1_000 + LISTEN_ON, 1_001 + LISTEN_ON, 2_000 + 2 * LISTEN_ON] {
+        world.to(millis);
+        let mut unanswered = VecDeque::from(commands(world.sent("b").as_bytes()));
+        while let Some(command) = unanswered.pop_front() {
+            let reply = match &*command[0] {
+                "TIME" => "*2\r\n$1\r\n1\r\n$1\r\n0\r\n".to_owned(),
+                "HELLO" => HELLO.to_owned(),
+                "EVALSHA" => scripts.next().unwrap().to_owned(),
+                name if command[1].starts_with("foo:") => {
+                    for_foo.push(name.to_owned());
+                    push(&name.to_lowercase(), ":1")
+                }
+                name => push(&name.to_lowercase(), ":1").replace("foo:", "bar:"),
+            };
+            world.receive("b", &reply);
+            if let [Event::Acquired(_)] = world.events()[..] {
+                world.client.release(world.now, lock).unwrap();
+            }
+            unanswered.extend(commands(world.sent("b").as_bytes()));
+        }
+    }
+    assert_eq!(for_foo, ["SUNSUBSCRIBE", "SSUBSCRIBE", "SUNSUBSCRIBE"]);
+}
+
 #[test]
 fn a_waiter_subscribes_again_on_the_new_node_of_its_slot() {
     let mut world = waiting();

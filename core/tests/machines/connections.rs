@@ -339,6 +339,22 @@ fn ready() -> Session<u8> {
 }
 
 #[test]
+fn a_session_reports_the_end_of_a_channel_unless_it_has_asked_for_it() {
+    let mut session = ready();
+    session.send_unsubscribe(at(20), b"*2\r\n$12\r\nSUNSUBSCRIBE\r\n$1\r\na\r\n");
+    let end = |channel| format!(">3\r\n$12\r\nsunsubscribe\r\n$1\r\n{channel}\r\n:0\r\n");
+    let input = end('b') + &end('a') + HELLO + &end('a');
+    let mut ended = Vec::new();
+    let read = session.receive(at(20), input.as_bytes(), |received| {
+        if let Received::ChannelEnded(channel) = received {
+            ended.push(channel.to_vec());
+        }
+    });
+    read.unwrap();
+    assert_eq!(ended, [b"b", b"a"]);
+}
+
+#[test]
 fn a_session_is_ready_after_its_handshake_and_until_it_is_closed() {
     let mut session = ready();
     assert!(session.is_ready());
