@@ -584,6 +584,6 @@ fn owned(key: impl AsRef<[u8]>) -> Bytes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CloseReport {
     /// The nodes that did not confirm all releases in time. They may keep keys of this client until their leases end, or lack
-    /// the mark of a job. If the runtime was dropped, these are all nodes. In a cluster, this may include a node that has left.
+    /// the mark of a job. In a cluster, they may include a node that has left. If the runtime was dropped, these are all nodes.
     pub unconfirmed: NodeNames,
 }

@@ -78,8 +78,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// is put aside, or whose thread is blocked, may get up to ten permits, and more with several shards. The client renews them all.
 ///
 /// Each wait and each try counts as a lock of its client. Leave room for ten of them for each caller
-/// ([`Limits::locks`](quorlock_driver::Limits::locks)), or the caller may miss a free permit. If all its clients are full, it
-/// fails with [`RequestError::TooManyLocks`].
+/// ([`Limits::locks`](quorlock_driver::Limits::locks)), or the caller may miss a free permit. If all clients of the semaphore
+/// are full, the call fails with [`RequestError::TooManyLocks`].
 ///
 /// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
 /// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a

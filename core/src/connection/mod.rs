@@ -445,8 +445,8 @@ fn first_argument(command: &[u8]) -> Option<Box<[u8]>> {
     Some(words.value().as_items()?.nth(1)?.as_bytes()?.into())
 }
 
-/// Reads a push: a message, or the answer to a subscription, which arrives in order with the replies. Ignores other pushes, such
-/// as the invalidation of a cached key.
+/// Reads a push: a message, the end of a channel, or the answer to a subscription, which arrives in order with the replies.
+/// Ignores other pushes, such as the invalidation of a cached key.
 fn read_push<T>(
     queue: &mut VecDeque<Expected<T>>,
     push: Value<'_>,

@@ -1331,8 +1331,8 @@ fn no_answer_to_an_unsubscribe_reaches_another_command() {
     }
 }
 
-/// A lock of several keys does not keep a subscription during its first round. So it may subscribe again before the server has
-/// confirmed the end of the old subscription.
+/// An unused subscription may end during the first round of a lock of several keys. That lock may then subscribe again before the
+/// server has confirmed the end.
 #[test]
 fn a_subscription_right_behind_an_unsubscribe_is_ended_later() {
     let (mut world, waiter) = waiter();
