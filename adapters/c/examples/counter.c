@@ -39,6 +39,12 @@ static void hang_up(int node) {
     sockets[node].fd = -1;
 }
 
+/* Tells the client that the connection to a node has failed, and closes its socket. */
+static void disconnected(struct quorlock *client, int node, const char *reason) {
+    quorlock_disconnected(client, now(), conns[node], reason);
+    hang_up(node);
+}
+
 static void fail(const char *subject, const char *reason) {
     fprintf(stderr, "%s: %s\n", subject, reason);
     exit(1);
@@ -93,8 +99,7 @@ static void hear(struct quorlock *client, int node) {
         } else if (len < 0 && errno == EAGAIN) {
             return;
         } else {
-            quorlock_disconnected(client, now(), conns[node], len ? strerror(errno) : "it was closed");
-            hang_up(node);
+            disconnected(client, node, len ? strerror(errno) : "it was closed");
         }
     }
 }
@@ -154,20 +159,16 @@ int main(int argc, char **argv) {
         case QUORLOCK_CONNECT: {
             conns[next.node] = next.conn;
             int error = dial((int)next.node, argv[5 + next.node]);
-            if (error) {
-                quorlock_disconnected(client, now(), next.conn, strerror(error));
-                hang_up((int)next.node);
-            }
+            if (error)
+                disconnected(client, (int)next.node, strerror(error));
             continue;
         }
         case QUORLOCK_DISCONNECT:
             hang_up((int)next.node);
             continue;
         case QUORLOCK_WRITE:
-            if (quorlock_write(client, next.conn, sink, &sockets[next.node]) < 0) {
-                quorlock_disconnected(client, now(), next.conn, "a write has failed");
-                hang_up((int)next.node);
-            }
+            if (quorlock_write(client, next.conn, sink, &sockets[next.node]) < 0)
+                disconnected(client, (int)next.node, "a write has failed");
             continue;
         case QUORLOCK_ACQUIRED:
             number = load(path);
