@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use quorlock_resp::encode;
 
 use super::CoreClient;
+use crate::cluster::DroppedNode;
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::{Redirect, RedirectTarget};
 use crate::cluster::slots::SlotMap;
@@ -61,8 +62,13 @@ impl CoreClient {
         }
         let mut config = self.config.cluster.as_ref()?.node.clone();
         config.name = alloc::format!("{endpoint}");
-        let node = self.locks.cx.nodes.add(self.locks.cx.now)?;
+        let (cx, dropped) = (&mut self.locks.cx, &self.cluster.dropped);
+        let dropped = dropped.iter().find(|it| it.endpoint == endpoint);
+        let node = cx.nodes.add(cx.now, dropped.map(|it| &it.entry))?;
         let mut link = Link::new(config, Some(endpoint), &self.config);
+        if let Some(dropped) = dropped {
+            link.session.identities.clone_from(&dropped.connections);
+        }
         // this node may replace a primary that has failed while the password changes
         link.last_accepted = self.links.iter().filter_map(|it| it.last_accepted).max();
         match self.links.get_mut(node.index()) {
@@ -337,7 +343,16 @@ impl CoreClient {
             self.locks
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));
             self.drop_requests(node, unanswered);
-            self.locks.cx.remove_node(node);
+            if let Some(entry) = self.locks.cx.remove_node(node)
+                && let Some(link) = self.links.get(node.index())
+                && let Some(endpoint) = link.endpoint.clone()
+            {
+                self.cluster.note_dropped(DroppedNode {
+                    endpoint,
+                    entry,
+                    connections: link.session.identities.clone(),
+                });
+            }
             self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);
             self.cluster.without_map.remove(node);

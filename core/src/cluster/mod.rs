@@ -6,13 +6,16 @@ pub(crate) mod slots;
 pub(crate) mod slots_reply;
 pub(crate) mod topology;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use endpoint::Endpoint;
 use slots_reply::SlotsReply;
 
 use crate::config::Config;
-use crate::nodes::id::{NodeId, NodeSet};
+use crate::connection::handshake::Identity;
+use crate::nodes::NodeEntry;
+use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
 use crate::time::Instant;
 
 /// If the client has ignored this many maps in a row and has no other primary to ask, it concludes that all nodes were replaced.
@@ -49,6 +52,17 @@ pub(crate) struct Cluster {
     pub(crate) stuck_since: Option<Instant>,
     /// The seeds without slots that the client has gone back to for that reason.
     pub(crate) fallback_seeds: NodeSet,
+    /// The last nodes that the client has dropped, the newest first.
+    pub(crate) dropped: VecDeque<DroppedNode>,
+}
+
+/// A node that the client has dropped. A later map may name it again. The client must then end the old connection, and remember
+/// the node's clock and quarantine.
+#[derive(Debug)]
+pub(crate) struct DroppedNode {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) entry: NodeEntry,
+    pub(crate) connections: Vec<Identity>,
 }
 
 impl Cluster {
@@ -57,6 +71,13 @@ impl Cluster {
             due: Instant::NEVER,
             ..Self::default()
         }
+    }
+
+    /// Remembers a node, in place of an earlier one at its address. Forgets the oldest one if there are too many.
+    pub(crate) fn note_dropped(&mut self, node: DroppedNode) {
+        self.dropped.retain(|it| it.endpoint != node.endpoint);
+        self.dropped.push_front(node);
+        self.dropped.truncate(MAX_NODES);
     }
 
     /// A redirect has named this node: `ASK` if `asking` is set, and otherwise `MOVED`, which makes it a primary. Decides how long

@@ -4,7 +4,7 @@
 //! queue in order, so a reply can never belong to the wrong command. Call `close` before the next `open`, because `open` drops
 //! the tags that are left.
 
-mod handshake;
+pub(crate) mod handshake;
 pub(crate) mod health;
 pub(crate) mod other_server;
 
@@ -38,7 +38,7 @@ pub struct Session<T> {
     decoder: Decoder,
     handshake: Option<Handshake>,
     /// For each recent server, the last connection that has completed its handshake. The newest comes first.
-    identities: Vec<Identity>,
+    pub(crate) identities: Vec<Identity>,
     /// What the server has reported about itself on this connection.
     info: ServerInfo,
     queue: VecDeque<Expected<T>>,

@@ -15,8 +15,8 @@ use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
 use crate::event::{Event, NodeChange, Warning};
 use crate::keys::Keys;
-use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
+use crate::nodes::{NodeEntry, Nodes};
 use crate::owner::Owner;
 use crate::quorum::Group;
 use crate::time::{Instant, Ttl};
@@ -159,9 +159,10 @@ impl Context {
     }
 
     /// Removes a node that has no slots and no unanswered commands. Its releases go to the nodes that now have the slots.
-    pub(crate) fn remove_node(&mut self, node: NodeId) {
-        self.nodes.remove(node);
+    pub(crate) fn remove_node(&mut self, node: NodeId) -> Option<NodeEntry> {
+        let entry = self.nodes.remove(node);
         self.retarget_releases();
+        entry
     }
 
     /// Tells the caller if a node starts or stops answering acquires with a `failure`. The caller may not notice that

@@ -90,8 +90,9 @@ pub(crate) struct Nodes {
     pub(crate) timers: Timers,
 }
 
+/// What the client knows about one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct NodeEntry {
+pub(crate) struct NodeEntry {
     /// Why the connection does not accept commands, if it does not.
     problem: Option<Problem>,
     trust: Trust,
@@ -153,13 +154,21 @@ impl Nodes {
         }
     }
 
-    /// Adds a node that is being connected. `None` if there is no room for another node.
-    pub(crate) fn add(&mut self, now: Instant) -> Option<NodeId> {
+    /// Adds a node that is being connected. `None` if there is no room for another node. If the client has had this node before,
+    /// `known` is its entry from [`remove`](Self::remove).
+    pub(crate) fn add(&mut self, now: Instant, known: Option<&NodeEntry>) -> Option<NodeId> {
         let free = NodeSet::first(MAX_NODES).difference(self.members);
         // a former node that is unconfirmed keeps its id if there is another one, so that `close` can name it
         let unused = free.difference(self.unconfirmed(now));
         let node = unused.iter().chain(free).next()?;
-        let new = NodeEntry::new();
+        let new = known.map_or_else(NodeEntry::new, |known| NodeEntry {
+            problem: Some(Problem::Connecting),
+            // the entry of its former id still has this time, and `close` must not name the node twice
+            unconfirmed_until: Instant::ORIGIN,
+            // The node may have been a replica. If its clock is ahead, the leases from its primary end early, so it must wait again.
+            is_skewed: false,
+            ..known.clone()
+        });
         match self.entries.get_mut(node.index()) {
             Some(entry) => *entry = new,
             None => self.entries.push(new),
@@ -169,8 +178,8 @@ impl Nodes {
         Some(node)
     }
 
-    /// Removes a node. A new node may get its id.
-    pub(crate) fn remove(&mut self, node: NodeId) {
+    /// Removes a node that is down, and returns its entry. A new node may get its id.
+    pub(crate) fn remove(&mut self, node: NodeId) -> Option<NodeEntry> {
         let sets = [
             &mut self.members,
             &mut self.connected,
@@ -185,6 +194,7 @@ impl Nodes {
             set.remove(node);
         }
         self.timers.set(node.index(), Instant::NEVER);
+        self.entries.get(node.index()).cloned()
     }
 
     /// Why a node does not vote for new locks.

@@ -5,14 +5,15 @@ use core::ops::Range;
 use std::collections::VecDeque;
 
 use quorlock_core::{
-    AcquireRequest, ClientId, CommandError, Credentials, Detached, Event, Fencing, InspectFor,
-    Keys, LockId, MAX_NODES, Owner, Problem, Replication, Ttl, Wait,
+    AcquireRequest, ClientId, CommandError, Config, Credentials, Detached, Event, Fencing,
+    InspectFor, Keys, LockId, MAX_NODES, Owner, Problem, Quarantine, QuarantineCause, Replication,
+    RestartCheck, Ttl, Wait,
     event::{AcquireFailure, Verdict, Warning},
     server::{HashSlot, script},
 };
 
 use crate::support::cluster::{ASKING, DONE, FOO, SLOTS, Wants, World};
-use crate::support::wire::{HELLO, RUN, Wire, commands, info};
+use crate::support::wire::{HELLO, RUN, Wire, commands, info, info_with};
 use crate::support::{at, config, millis, nodes};
 
 #[test]
@@ -2338,7 +2339,7 @@ fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
         world.to(4_600);
         let conn = world.conn("b");
         world.client.handle_connected(world.now, conn);
-        for reply in [HELLO, &info(RUN)] {
+        for reply in [HELLO, &info(RUN), ":1\r\n"] {
             world.sent("b");
             world.receive("b", reply);
         }
@@ -2386,6 +2387,89 @@ fn a_round_asks_a_node_that_was_dropped_and_is_back() {
     tell_next(&mut world, 2_500..3_000, "b");
     world.connect("b");
     assert!(world.sent("b").contains("foo"), "{:?}", world.events());
+}
+
+/// An outdated map makes the client drop `b`, which has not answered an acquire. The next map names `b` again.
+fn drop_and_find_again(world: &mut World) {
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    let former = world.node("b");
+    tell_next(world, 2_000..2_500, "old");
+    tell_next(world, 2_500..3_000, "older");
+    assert_eq!(world.node("older"), former, "another node has its id");
+    tell_next(world, 3_000..4_500, "b");
+}
+
+/// Otherwise `b` could execute the old acquire after its release, and keep the key for a lease.
+#[test]
+fn a_node_that_is_back_must_end_its_old_connection() {
+    let mut world = World::halves();
+    drop_and_find_again(&mut world);
+    world.handshake("b", &info(RUN));
+    assert_eq!(
+        commands(world.sent("b").as_bytes()),
+        [["CLIENT", "KILL", "ID", "42"]]
+    );
+}
+
+/// Keys have expired early on `b`, so other clients may still hold their locks.
+#[test]
+fn a_node_that_is_back_must_wait_after_its_clock_has_jumped() {
+    let mut world = halves_with_clocks(0);
+    assert_eq!(world.client.problem(world.now, world.node("b")), None);
+    drop_and_find_again(&mut world);
+    // the jump is so small that a comparison with the clock of `a` does not reveal it
+    let cause = quarantine_of_b(&mut world, 2).cause;
+    assert!(
+        matches!(cause, QuarantineCause::ClockJumped(_)),
+        "{cause:?}"
+    );
+}
+
+/// `b` may have been a replica meanwhile. Then the leases that its primary has granted end early on `b`.
+#[test]
+fn a_node_that_is_back_must_wait_again_if_its_clock_is_still_ahead() {
+    let mut world = halves_with_clocks(5);
+    world.break_off("b");
+    tell_next(&mut world, 2_000..2_500, "old");
+    tell_next(&mut world, 3_000..3_500, "b");
+    let Quarantine { cause, left } = quarantine_of_b(&mut world, 5);
+    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+    assert!(left > Config::MAX_TTL.as_duration(), "{left:?}");
+}
+
+/// As [`World::halves`], with the restart check. The clock of `b` is this many seconds `ahead`.
+fn halves_with_clocks(ahead: u64) -> World {
+    let config = Config {
+        restart_check: RestartCheck::Uptime,
+        ..World::config(&["a"])
+    };
+    let mut world = World::with(config, "");
+    world.handshake("a", &old_server(&world, 0));
+    world.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
+    world.handshake("b", &old_server(&world, ahead));
+    world.settle();
+    world
+}
+
+/// Connects `b` again, with a clock that is this many seconds `ahead`.
+fn quarantine_of_b(world: &mut World, ahead: u64) -> Quarantine {
+    world.handshake("b", &old_server(world, ahead));
+    if world.sent("b").contains("KILL") {
+        world.receive("b", ":1\r\n");
+    }
+    match world.client.problem(world.now, world.node("b")) {
+        Some(Problem::Quarantined(quarantine)) => quarantine,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Like [`info`], for a server that is past its restart check. Its clock is this many seconds `ahead`.
+fn old_server(world: &World, ahead: u64) -> String {
+    let seconds = 1_000 + world.now.duration_since(at(0)).as_secs() + ahead;
+    let (text, time) = ("uptime_in_seconds:100", seconds.to_string());
+    let time = format!("*2\r\n${}\r\n{time}\r\n$1\r\n0\r\n", time.len());
+    info_with(RUN, text, &time)
 }
 
 /// `b` is frozen, and `c` takes over. `c` is moving the slot to `d`, which gets the id of `b`.

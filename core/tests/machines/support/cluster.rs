@@ -1,6 +1,6 @@
 //! A client of a cluster. Tests read and write its bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorlock_core::{
     AcquireRequest, ClusterConfig, Config, Conn, CoreClient, Endpoint, Event, Fairness, Fencing,
@@ -28,6 +28,8 @@ pub(crate) struct World {
     pub(crate) client: CoreClient,
     /// The last connection that the client has asked for, for each node.
     conns: BTreeMap<NodeId, Conn>,
+    /// The hosts that have completed a handshake.
+    known: BTreeSet<String>,
     wants: Vec<Wants>,
     outputs: Outputs,
     pub(crate) now: Instant,
@@ -55,6 +57,7 @@ impl World {
         Self {
             client,
             conns: BTreeMap::new(),
+            known: BTreeSet::new(),
             wants: Vec::new(),
             outputs: Outputs::default(),
             now,
@@ -164,14 +167,24 @@ impl World {
         self.client.handle_timeout(self.now);
     }
 
-    pub(crate) fn connect(&mut self, host: &str) {
+    /// Connects a node, and answers its handshake, except for `CLIENT KILL`.
+    pub(crate) fn handshake(&mut self, host: &str, info: &str) {
         let conn = self.conn(host);
         self.client.handle_connected(self.now, conn);
         assert!(self.sent(host).contains("HELLO"));
         self.receive(host, HELLO);
         self.sent(host);
-        self.receive(host, &info(RUN));
+        self.receive(host, info);
         self.receive(host, self.trial);
+    }
+
+    pub(crate) fn connect(&mut self, host: &str) {
+        let conn = self.conn(host);
+        self.handshake(host, &info(RUN));
+        if !self.known.insert(host.to_owned()) {
+            assert!(self.sent(host).contains("KILL"));
+            self.receive(host, ":1\r\n");
+        }
         // a seed waits for the first map; these keys are in both halves of the slots
         let has_map = [b"bar", b"foo"]
             .iter()

@@ -190,10 +190,15 @@ pub(crate) const NO_TIME: &str = "-ERR no time\r\n";
 
 /// Replies to `INFO server`, `INFO memory`, `TIME`, `SCRIPT LOAD` and the test calls.
 pub(crate) fn info(run_id: &str) -> String {
-    let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{run_id}\r\nuptime:1\r\n");
+    info_with(run_id, "uptime:1", NO_TIME)
+}
+
+/// Like [`info`], with another `line` in `INFO server`, and with this reply to `TIME`.
+pub(crate) fn info_with(run_id: &str, line: &str, time: &str) -> String {
+    let text = format!("# Server\r\nredis_version:7.0.15\r\nrun_id:{run_id}\r\n{line}\r\n");
     let memory = "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n";
     let info = |text: &str| format!("={}\r\ntxt:{text}\r\n", text.len() + 4);
     let loaded = "+sha\r\n".repeat(script::PRELOADED.len());
     let (server, memory) = (info(&text), info(memory));
-    format!("{server}{memory}:0\r\n{NO_TIME}{loaded}{TRIALS}")
+    format!("{server}{memory}:0\r\n{time}{loaded}{TRIALS}")
 }
