@@ -33,6 +33,7 @@ pub enum Profile {
     Fair,
     /// One of `Cluster`, `Failovers`, `Safe` and `Strict`, with features that these keep apart: fair queues, two keys in one hash
     /// slot, and failovers with a restart check. Nodes also lose their scripts and get commands twice, and their clocks jump back.
+    /// With an even seed, applications also pass locks to each other, and mark jobs as done.
     Mixed,
     /// Clocks run up to a fifth too fast or too slowly, and clients allow for no drift.
     NoDriftAllowance,
@@ -156,7 +157,7 @@ impl Profile {
             return restricted(seed);
         }
         if self == Self::Tickets {
-            return tickets(seed);
+            return with_tickets(restricted(seed));
         }
         let mut random = Rng::with_seed(seed);
         let nodes = *pick(&mut random, &[1, 2, 3, 3, 3, 4, 5, 5, 5, 5, 5, 5]);
@@ -325,7 +326,11 @@ fn mixed(seed: u64) -> Plan {
             plan.faults.push(Fault { at, kind });
         }
     }
-    plan
+    if seed.is_multiple_of(2) {
+        with_tickets(plan)
+    } else {
+        plan
+    }
 }
 
 /// What nodes forbid in [`Profile::Restricted`].
@@ -368,10 +373,9 @@ fn restricted(seed: u64) -> Plan {
     plan
 }
 
-/// A plan of [`Profile::Restricted`], in which half of the locks are detached or end as a job that is done.
-fn tickets(seed: u64) -> Plan {
-    let mut random = Rng::with_seed(seed.rotate_left(48));
-    let mut plan = restricted(seed);
+/// Changes half of the locks: each of them is detached, or ends as a job that is done.
+fn with_tickets(mut plan: Plan) -> Plan {
+    let mut random = Rng::with_seed(plan.seed.rotate_left(48));
     for operation in &mut plan.operations {
         if random.bool() {
             operation.finish = *pick(&mut random, &[Finish::Detach, Finish::Detach, Finish::Done]);
@@ -383,7 +387,7 @@ fn tickets(seed: u64) -> Plan {
 /// A plan of [`Profile::Tickets`], in which some operations come together with many similar ones.
 fn crowded(seed: u64) -> Plan {
     let mut random = Rng::with_seed(seed.rotate_left(8));
-    let mut plan = tickets(seed);
+    let mut plan = with_tickets(restricted(seed));
     let settings = &mut plan.settings;
     settings.keys = *pick(&mut random, &[3, 8, 8, 40]);
     settings.busy = Some(Duration::from_micros(*pick(&mut random, &[0, 500, 20_000])));

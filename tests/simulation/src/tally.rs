@@ -291,7 +291,7 @@ impl Required {
         } else if profile == Profile::Failovers {
             &[&lone, &failovers]
         } else if profile == Profile::Mixed {
-            &[&forgetting, &lone, &mixed]
+            &[&forgetting, &lone, &mixed, &tickets]
         } else if profile == Profile::Restricted {
             &[&forgetting, &lone, &restricted]
         } else if profile == Profile::Tickets {

@@ -46,6 +46,12 @@ fn a_lost_lock_in_a_cluster_gives_up_its_place_only_once() {
     assert_eq!(run(&Profile::Mixed.plan(109_023)).violation, None);
 }
 
+/// An outdated map makes the client drop a node, while an acquire is still on its way there. The next redirect names it again.
+#[test]
+fn a_node_that_was_dropped_executes_no_late_acquire() {
+    assert_eq!(run(&Profile::Mixed.plan(30_436)).violation, None);
+}
+
 /// Nodes forbid commands and answer with errors, and late commands overtake their releases.
 #[test]
 fn i18_nodes_may_refuse_commands() {
