@@ -64,6 +64,8 @@ fn a_task_that_never_sleeps_reads_what_has_arrived() {
 /// client's task again. If the timer fired at that second poll, the client would end a healthy connection.
 #[test]
 fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
+    /// For each use of the timer, whether the reset interrupts a yield.
+    const INTERRUPTS: [bool; 4] = [false, false, true, false];
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let runtime = TokioRuntime::on_own_thread().unwrap();
     let (inner, (sender, was_read)) = (runtime.clone(), mpsc::channel());
@@ -71,20 +73,35 @@ fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
         let connecting = inner.connect_tcp(listener.local_addr().unwrap());
         let mut stream = connecting.await.unwrap();
         let (mut server, _) = listener.accept().unwrap();
-        server.write_all(b"+OK\r\n").unwrap();
         let mut timer = inner.timer(inner.now());
-        thread::sleep(Duration::from_millis(50));
-        poll_fn(|cx| {
-            if timer.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(());
+        for interrupts in INTERRUPTS {
+            if interrupts {
+                // tokio wakes this yield before the reply arrives, so it must not count after the reset
+                assert!(
+                    poll_fn(|cx| Poll::Ready(timer.as_mut().poll(cx)))
+                        .await
+                        .is_pending()
+                );
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            timer.as_mut().poll(cx)
-        })
-        .await;
-        let read = poll_fn(|cx| Poll::Ready(stream.poll_read(cx, &mut [0; 8])));
-        sender.send(read.await.is_ready()).unwrap();
+            server.write_all(b"+OK\r\n").unwrap();
+            timer.as_mut().reset(inner.now());
+            thread::sleep(Duration::from_millis(50));
+            poll_fn(|cx| {
+                if timer.as_mut().poll(cx).is_ready() {
+                    return Poll::Ready(());
+                }
+                timer.as_mut().poll(cx)
+            })
+            .await;
+            let read = poll_fn(|cx| Poll::Ready(stream.poll_read(cx, &mut [0; 8])));
+            sender.send(read.await.is_ready()).unwrap();
+        }
     }));
-    assert_eq!(was_read.recv_timeout(Duration::from_secs(10)), Ok(true));
+    for round in 0..INTERRUPTS.len() {
+        let was_read = was_read.recv_timeout(Duration::from_secs(10));
+        assert_eq!(was_read, Ok(true), "round {round}");
+    }
 }
 
 /// At the end of `block_on`, tokio forgets that its future has yielded.
