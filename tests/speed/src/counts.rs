@@ -28,7 +28,8 @@ use crate::subject::{client, urls};
 /// Pairs of a shorter and a longer run: their difference leaves out what happens once.
 const PAIRS: [usize; 2] = [640, 1_920];
 
-/// What a pair may take in the client: nodes, tasks, instructions, allocations.
+/// What a pair may take in the client: nodes, tasks, instructions, allocations. A pair allocates twice. The timer of the tokio
+/// adapter allocates four times whenever it fires, which is about once a millisecond under load.
 const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
     (1, 64, 17_000.0, 2.1),
     (5, 64, 24_300.0, 2.1),
@@ -51,7 +52,7 @@ const fn on_node(make: Make) -> [f64; 2] {
 fn checked(figure: f64, most: f64, broken: &mut bool) -> String {
     *broken |= figure > most;
     let verdict = if figure > most { "BROKEN: " } else { "" };
-    format!("{verdict}{figure:.1} of {most}")
+    format!("{verdict}{} of {most}", (figure * 100.0).round() / 100.0)
 }
 
 /// A table for the client.
