@@ -133,10 +133,10 @@ impl Future for TokioTimer {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
             // only the client's task yields: another one may block or leave `block_on`, and then tokio would never wake it
             if IN_CLIENT.try_with(|()| ()).is_ok() {
-                let start = || [Box::pin(yield_now()) as Task].into_iter().collect();
-                ready!(self.looking.get_or_insert_with(start).poll_next_unpin(cx));
+                let looking = self.looking.get_or_insert_default();
+                looking.extend(looking.is_empty().then(|| Box::pin(yield_now()) as Task));
+                ready!(looking.poll_next_unpin(cx));
             }
-            self.looking = None;
             return Poll::Ready(());
         }
         // A task that blocks gets no new budget, and without one the timer would not be set.
@@ -149,7 +149,7 @@ impl Future for TokioTimer {
 impl Timer for TokioTimer {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
         self.sleep.as_mut().reset(at.into());
-        self.looking = None;
+        self.looking.take_if(|yields| !yields.is_empty());
     }
 }
 

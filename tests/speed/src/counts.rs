@@ -29,7 +29,7 @@ use crate::subject::{client, urls};
 const PAIRS: [usize; 2] = [640, 1_920];
 
 /// What a pair may take in the client: nodes, tasks, instructions, allocations. A pair allocates twice. The timer of the tokio
-/// adapter allocates four times whenever it fires, which is about once a millisecond under load.
+/// adapter allocates twice whenever it fires, which is about once a millisecond under load.
 const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
     (1, 64, 17_000.0, 2.1),
     (5, 64, 24_300.0, 2.1),
