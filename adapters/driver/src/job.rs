@@ -9,7 +9,7 @@ use futures_util::future::select;
 use quorlock_core::commands::RunId;
 use quorlock_core::event::{Holder, Verdict};
 use quorlock_core::{
-    CommandError, FencingToken, InspectFor, Instant, Keys, NodeSet, Problem, Replication,
+    CommandError, FencingToken, InspectFor, Instant, Keys, NodeId, Problem, Replication,
     RequestError, StoredLock, Ttl, TtlError,
 };
 
@@ -534,20 +534,35 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Remembers the first server of each voter. Returns the voters whose servers have changed since, if every quorum contains one.
-    fn note_servers(&mut self) -> Option<NodeSet> {
-        let needed = self.job.request.client().votes_needed();
+    /// Remembers the first server of each voter. The run id of a node that was not asked may be from before this wait.
+    fn note_servers(&mut self, status: &LockStatus) {
         let core = &self.job.request.handle.state.lock().core;
-        let voters = core.voters(self.keys.first())?;
-        self.servers.resize(voters.len(), None);
-        let mut replaced = NodeSet::EMPTY;
-        for (first, node) in self.servers.iter_mut().zip(voters) {
-            let server = core.run_id(node);
-            if server.is_some_and(|it| *first.get_or_insert(it) != it) {
-                replaced.insert(node);
+        let voters = core.voters(self.keys.first()).unwrap_or_default();
+        self.servers.resize(status.nodes.len(), None);
+        for ((first, node), (_, answer)) in self.servers.iter_mut().zip(voters).zip(&status.nodes) {
+            if !matches!(answer, Err(CommandError::NotSent(_))) {
+                *first = first.or(core.run_id(node));
             }
         }
-        (voters.difference(replaced).len() < needed).then_some(replaced)
+    }
+
+    /// The voters with a new server or with a problem, if one has a new server and the other voters are no quorum. A node that is
+    /// down may also have a new server by now.
+    fn changed_voters(&self) -> Option<Vec<(NodeId, Problem)>> {
+        let (needed, now) = (self.job.request.client().votes_needed(), self.job.now());
+        let core = &self.job.request.handle.state.lock().core;
+        let voters = core.voters(self.keys.first())?;
+        let change = |(node, first): (NodeId, &Option<RunId>)| match first.zip(core.run_id(node)) {
+            Some((first, last)) if first != last => Some((node, Problem::Replaced)),
+            _ => Some((node, core.problem(now, node)?)),
+        };
+        let changed: Vec<_> = voters
+            .iter()
+            .zip(&self.servers)
+            .filter_map(change)
+            .collect();
+        let has_new_server = changed.iter().any(|(_, it)| *it == Problem::Replaced);
+        (has_new_server && voters.len() - changed.len() < needed).then_some(changed)
     }
 
     /// Whether further waiting is useless: this host must not run the job, and has seen no holder. It has also waited as long as a
@@ -556,18 +571,16 @@ impl WaitingHost<'_> {
         self.may_have_missed_mark() && !self.has_seen_holder && self.waited() >= self.job.done_for
     }
 
-    fn on_grant(mut self, guard: Guard) -> Result<JobTurn, AcquireError> {
-        // The old server may have been a former primary all along. Such a server never gets the mark, so its answers prove nothing.
-        let replaced = self.note_servers();
+    fn on_grant(self, guard: Guard) -> Result<JobTurn, AcquireError> {
         let since_start = self.job.scheduled_at(self.began);
         let is_late = since_start.is_some_and(|it| it.marks_end <= self.job.now());
         let refusal = if self.may_have_missed_mark() {
             self.refusal()
-        } else if let Some(replaced) = replaced.filter(|_| is_late) {
+        } else if is_late && let Some(changed) = self.changed_voters() {
+            // An old server may have been a former primary all along. It never gets the mark, so its answers prove nothing.
             let names = self.job.request.handle.state.names();
-            let problems = replaced.iter().map(|node| (node, Problem::Replaced));
             Refusal {
-                problems: named(&names, problems).into(),
+                problems: named(&names, changed).into(),
                 ..self.refusal()
             }
         } else {
@@ -627,7 +640,7 @@ impl WaitingHost<'_> {
             self.note_outage(unusable.collect());
             return Ok(None);
         };
-        self.note_servers();
+        self.note_servers(&status);
         self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
         let blocking = job.blocking(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
     AcquireError, Client, Drift, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits,
-    LostCause, Request, RestartCheck, RunError, Runtime, Verdict,
+    LostCause, Problem, Request, RestartCheck, RunError, Runtime, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -1902,6 +1902,60 @@ fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
         let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
         world.sleep(SECOND * 5).await;
         world.restart_empty(0);
+        world.sleep(INTERVAL * 3 / 5).await;
+        guard.release().await;
+        turn.await
+    });
+    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+}
+
+/// Two of three nodes fail over, and the host has reached only one of the new primaries so far.
+#[test]
+fn a_node_that_is_down_does_not_vouch_for_its_former_server() {
+    let world = Hosts::new(5, 0);
+    let [rival, host] = [(); 2].map(|()| {
+        let nodes = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
+        world.empty_builder().nodes(nodes).unwrap().build().unwrap()
+    });
+    let turn = world.clone().run(async move {
+        let guard = rival.lock("job").acquire().await.unwrap();
+        let job = host.job("job").every(INTERVAL);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        world.sleep(INTERVAL * 3 / 5).await;
+        guard.detach().unwrap();
+        world.delete(2, "job");
+        world.refuse(4, INTERVAL);
+        world.swap(0, 3);
+        world.swap(1, 4);
+        turn.await
+    });
+    let error = turn.unwrap_err();
+    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    let problems = &*error.refusal().unwrap().problems;
+    assert!(
+        matches!(
+            problems,
+            [(_, Problem::Replaced), (_, Problem::Disconnected(_))]
+        ),
+        "{error}"
+    );
+}
+
+/// The client still knows the former server when the job starts, but this wait has read only the new one.
+#[test]
+fn a_restart_just_before_the_wait_does_not_keep_a_host_from_a_failed_job() {
+    let world = Hosts::new(1, 0);
+    let address = "127.0.0.2:1";
+    let builder = world.empty_builder().nodes([address]).unwrap();
+    let second = builder.build().unwrap();
+    let [first] = connected(&world);
+    let turn = world.clone().run(async move {
+        world.partition(address.parse().unwrap(), INTERVAL);
+        world.restart_empty(0);
+        let guard = first.lock("job").acquire().await.unwrap();
+        world.partition(address.parse().unwrap(), SECOND * 3);
+        let job = second.job("job").every(INTERVAL);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
         world.sleep(INTERVAL * 3 / 5).await;
         guard.release().await;
         turn.await
