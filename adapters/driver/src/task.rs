@@ -349,16 +349,18 @@ impl Driver {
         match deadlines.into_iter().flatten().min() {
             None => Poll::Pending,
             Some(at) if at <= now && at <= self.looked_at => Poll::Ready(()),
-            Some(at) => self.poll_alarm(cx, at.max(now)),
+            Some(at) => self.poll_alarm(cx, now, at.max(now)),
         }
     }
 
     /// Makes the timer fire at `at` or earlier. Keeps an earlier timer: most deadlines are postponed, so this saves resets.
-    fn poll_alarm(&mut self, cx: &mut Context<'_>, at: Instant) -> Poll<()> {
+    fn poll_alarm(&mut self, cx: &mut Context<'_>, now: Instant, at: Instant) -> Poll<()> {
         let Some(due) = self.client.clock.monotonic(at) else {
             return Poll::Pending;
         };
         self.alarm_at.take_if(|(set, _)| due < *set);
+        // The timer is due, but its deadline was postponed. Letting it fire would cost a poll of the sockets and another turn.
+        self.alarm_at.take_if(|(_, set)| *set <= now && now < at);
         let (due, at) = *self.alarm_at.get_or_insert((due, at));
         ready!(self.alarm.poll(cx, &*self.client.runtime, due));
         self.alarm_at = None;

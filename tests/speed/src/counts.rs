@@ -28,13 +28,16 @@ use crate::subject::{client, urls};
 /// Pairs of a shorter and a longer run: their difference leaves out what happens once.
 const PAIRS: [usize; 2] = [640, 1_920];
 
-/// What a pair may take in the client: nodes, tasks, instructions, allocations. A pair allocates twice. The timer of the tokio
-/// adapter allocates twice whenever it fires, which is about once a millisecond under load.
-const IN_CLIENT: [(usize, usize, f64, f64); 3] = [
-    (1, 64, 17_000.0, 2.1),
-    (5, 64, 24_300.0, 2.1),
-    (5, 1, 74_000.0, 2.1),
-];
+/// The same for allocations. These runs need no valgrind, so they can be long enough for all queues to reach their size.
+const MANY_PAIRS: [usize; 2] = [6_400, 64_000];
+
+/// The instructions that a pair may take in the client: nodes, tasks, instructions. The client reads the clocks of the nodes once
+/// a millisecond. So on a slow machine, the pair of a single task takes up to 8 % more.
+const IN_CLIENT: [(usize, usize, f64); 3] =
+    [(1, 64, 17_000.0), (5, 64, 24_300.0), (5, 1, 74_000.0)];
+
+/// A pair allocates a copy of its key, and the state that the guard shares with the client's task.
+const ALLOCATIONS: f64 = 2.0;
 
 /// How many locks a client takes together, so that it combines their commands.
 const TOGETHER: usize = 64;
@@ -48,22 +51,24 @@ const fn on_node(make: Make) -> [f64; 2] {
     }
 }
 
-/// A figure with its limit. Notes when it is broken.
+/// A figure, rounded to two decimals, with its limit. Notes when it is broken.
 fn checked(figure: f64, most: f64, broken: &mut bool) -> String {
+    let figure = (figure * 100.0).round() / 100.0;
     *broken |= figure > most;
     let verdict = if figure > most { "BROKEN: " } else { "" };
-    format!("{verdict}{} of {most}", (figure * 100.0).round() / 100.0)
+    format!("{verdict}{figure} of {most}")
 }
 
 /// A table for the client.
 pub(crate) fn in_client(broken: &mut bool) -> String {
-    let rows = IN_CLIENT.map(|(nodes, tasks, most_instructions, most_allocations)| {
-        let [instructions, allocations] = client_pair(nodes, tasks);
+    let rows = IN_CLIENT.map(|(nodes, tasks, most_instructions)| {
+        let instructions = per_pair(PAIRS, |pairs| instructions(nodes, tasks, pairs));
+        let allocations = per_pair(MANY_PAIRS, |pairs| run(nodes, tasks, pairs) as f64);
         vec![
             nodes.to_string(),
             tasks.to_string(),
             checked(instructions.round(), most_instructions, broken),
-            checked(allocations, most_allocations, broken),
+            checked(allocations, ALLOCATIONS, broken),
         ]
     });
     let heads = ["nodes", "tasks", "instructions", "allocations"];
@@ -103,28 +108,27 @@ pub(crate) fn on_server(make: Make, program: &Path, broken: &mut bool) -> String
     )
 }
 
-/// Instructions and allocations of a pair.
-fn client_pair(nodes: usize, tasks: usize) -> [f64; 2] {
-    let runs = PAIRS.map(|pairs| {
-        let output = Command::new("valgrind")
-            .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-            .args([
-                "--toggle-collect=*in_memory::answer*",
-                "--collect-atstart=yes",
-            ])
-            .arg(env::current_exe().expect("this program"))
-            .arg("--count")
-            .args([nodes, tasks, pairs].map(|it| it.to_string()))
-            .output()
-            .expect("valgrind is installed");
-        let [allocations, said] = [output.stdout, output.stderr].map(String::from_utf8);
-        let said = said.expect("text");
-        assert!(output.status.success(), "{said}");
-        let allocations = allocations.expect("text").trim().parse::<f64>();
-        [collected(&said), allocations.expect("a number")]
-    });
-    let pairs = (PAIRS[1] - PAIRS[0]) as f64;
-    [0, 1].map(|figure| (runs[1][figure] - runs[0][figure]) / pairs)
+/// What one more pair costs, from the totals of two runs with this many pairs.
+fn per_pair([few, many]: [usize; 2], total: impl Fn(usize) -> f64) -> f64 {
+    (total(many) - total(few)) / (many - few) as f64
+}
+
+/// The instructions of the client in a [`run`].
+fn instructions(nodes: usize, tasks: usize, pairs: usize) -> f64 {
+    let output = Command::new("valgrind")
+        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
+        .args([
+            "--toggle-collect=*in_memory::answer*",
+            "--collect-atstart=yes",
+        ])
+        .arg(env::current_exe().expect("this program"))
+        .arg("--count")
+        .args([nodes, tasks, pairs].map(|it| it.to_string()))
+        .output()
+        .expect("valgrind is installed");
+    let said = String::from_utf8(output.stderr).expect("text");
+    assert!(output.status.success(), "{said}");
+    collected(&said)
 }
 
 /// What valgrind says at the end of a run.
@@ -134,8 +138,8 @@ fn collected(said: &str) -> f64 {
     figure.expect("a figure of valgrind")
 }
 
-/// Acquires and releases locks on nodes in memory, for valgrind. Prints how often it has allocated.
-pub(crate) fn run(nodes: usize, tasks: usize, pairs: usize) {
+/// Acquires and releases locks on nodes in memory. Returns how often the client has allocated.
+pub(crate) fn run(nodes: usize, tasks: usize, pairs: usize) -> u64 {
     let work = async {
         let nodes = InMemory::new(nodes);
         let urls = nodes.urls();
@@ -149,8 +153,7 @@ pub(crate) fn run(nodes: usize, tasks: usize, pairs: usize) {
         .enable_all()
         .build();
     let runtime = runtime.expect("a runtime");
-    let counted = allocation_counter::measure(|| runtime.block_on(work));
-    println!("{}", counted.count_total);
+    allocation_counter::measure(|| runtime.block_on(work)).count_total
 }
 
 async fn take(client: Client, task: usize, pairs: usize) {
@@ -183,7 +186,7 @@ fn take_together(server: &[Server], pairs: usize) {
 
 /// Runs a server under valgrind. `send` lets it execute this many pairs.
 fn server_pair(program: &Path, send: impl Fn(&[Server], usize)) -> f64 {
-    let runs = PAIRS.map(|pairs| {
+    let pair = per_pair(PAIRS, |pairs| {
         let directory = tempdir().expect("a directory");
         let script = directory.path().join("server");
         let text = format!(
@@ -203,5 +206,5 @@ fn server_pair(program: &Path, send: impl Fn(&[Server], usize)) -> f64 {
         }
         collected(&server[0].log())
     });
-    ((runs[1] - runs[0]) / (PAIRS[1] - PAIRS[0]) as f64).round()
+    pair.round()
 }
