@@ -149,10 +149,15 @@ pub(super) fn all_keys(servers: &[Server]) -> Vec<String> {
 
 /// Polls `future` on this thread until it is ready. Panics if that takes too long.
 pub(super) fn block_on<F: Future>(future: F) -> F::Output {
+    block_on_for(HANG, future)
+}
+
+/// Like [`block_on`], for a future that may take up to `span`.
+pub(super) fn block_on_for<F: Future>(span: Duration, future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut cx = Context::from_waker(&waker);
     let mut future = pin!(future);
-    let end = Instant::now() + HANG;
+    let end = Instant::now() + span;
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
             return output;

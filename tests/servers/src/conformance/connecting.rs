@@ -8,7 +8,8 @@ use quorlock_driver::{AcquireError, Guard, NodeVerdict, Runtime, Timing, Verdict
 
 use super::Adapter;
 use super::bench::{
-    Bench, Troubled, all_keys, block_on, client, proxies, urls, wait_ready, wait_until,
+    Bench, Troubled, all_keys, block_on, block_on_for, client, proxies, urls, wait_ready,
+    wait_until,
 };
 use crate::connection::Connection;
 use crate::proxy::{Cut, Door, Link};
@@ -82,7 +83,7 @@ pub fn one_byte_at_a_time(adapter: &dyn Adapter) {
     };
     let client = client(&bench.runtime, &urls(&proxies), |it| it.timing(timing));
     for round in 0..5 {
-        let guard = block_on(client.lock("k").acquire_within(Duration::from_secs(40))).unwrap();
+        let guard = block_on_for(Duration::from_secs(40), client.lock("k").acquire()).unwrap();
         let before = guard.valid_until();
         let after = block_on(guard.extend(Duration::from_secs(20))).unwrap();
         assert!(after > before, "round {round}");
