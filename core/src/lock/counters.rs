@@ -45,9 +45,10 @@ impl Counters {
         self.highest = self.highest.max(counter);
     }
 
-    /// A node has refused our token. Notes its counter, so that the next token exceeds it, and returns true. But a counter that
-    /// is far ahead of the clocks is ignored if the token of the `pending` round already exceeds the `high_counter`. Without such
-    /// a round or a `high_counter`, it is ignored if we have lowered our token since the last pause.
+    /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
+    /// counter. That happens only if the counter is far ahead of the clocks, and:
+    /// * the token of the `pending` round already exceeds the `high_counter`, or
+    /// * there is no such round or counter, and we have lowered our token since the last pause.
     pub(super) fn raise_or_ignore(
         &mut self,
         cx: &Context,

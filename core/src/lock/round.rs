@@ -287,7 +287,7 @@ impl Round {
 
     /// The nodes that have our key or may still get it. These are the asked nodes, except:
     /// * nodes to which our `SET` was never sent;
-    /// * contended nodes that were asked only once (with two commands, the first may have set our key);
+    /// * contended nodes that were asked only once. If a node was asked twice, the first command may have set our key;
     /// * nodes that were asked with `SET`, and where the script then found another owner.
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.asked_with_set.difference(self.token_too_low);
