@@ -343,7 +343,7 @@ impl CoreClient {
             self.locks
                 .handle_node(self.locks.cx.now, node, NodeState::Down(why));
             self.drop_requests(node, unanswered);
-            if let Some(entry) = self.locks.cx.remove_node(node)
+            if let Some(entry) = self.locks.cx.nodes.remove(node)
                 && let Some(link) = self.links.get(node.index())
                 && let Some(endpoint) = link.endpoint.clone()
             {
@@ -353,6 +353,8 @@ impl CoreClient {
                     connections: link.session.identities.clone(),
                 });
             }
+            // its releases go to the nodes that now have the slots
+            self.locks.cx.retarget_releases();
             self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);
             self.cluster.without_map.remove(node);

@@ -15,8 +15,8 @@ use crate::cluster::topology::Topology;
 use crate::config::{Config, ConfigError};
 use crate::event::{Event, NodeChange, Warning};
 use crate::keys::Keys;
+use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
-use crate::nodes::{NodeEntry, Nodes};
 use crate::owner::Owner;
 use crate::quorum::Group;
 use crate::time::{Instant, Ttl};
@@ -61,7 +61,7 @@ pub(crate) struct Context {
     pub(crate) asked_after_connect_at: Instant,
     pub(crate) commands: VecDeque<Command>,
     pub(crate) events: VecDeque<Event>,
-    /// How long the last round took that won or led to a pause, without its wait for connections.
+    /// The duration of the last round that won or led to a pause. Its wait for connections does not count.
     pub(crate) round_took: Duration,
     /// A server's clock may reach the deadline of a command this much later than ours.
     deadline_margin: Duration,
@@ -158,27 +158,19 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Removes a node that has no slots and no unanswered commands. Its releases go to the nodes that now have the slots.
-    pub(crate) fn remove_node(&mut self, node: NodeId) -> Option<NodeEntry> {
-        let entry = self.nodes.remove(node);
-        self.retarget_releases();
-        entry
-    }
-
-    /// Tells the caller if a node starts or stops answering acquires with a `failure`. The caller may not notice that
-    /// otherwise: other nodes may grant the locks, or the requests may go on waiting.
-    pub(crate) fn watch_failures(&mut self, node: NodeId, failure: Option<Warning>) {
+    /// Warns the caller if a node starts to refuse acquires. The caller may not notice that otherwise: other nodes may grant the
+    /// locks, or the requests may go on waiting.
+    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
-        let counts = |error: &ServerError| match error.kind() {
+        let counts = match error.kind() {
             ErrorKind::NoScript => false,
             // without other voters, the request fails and reports this error
             ErrorKind::Permanent => has_other_voters,
             // this answer is normal while a slot moves
             ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
-        let is_ignored = matches!(&failure, Some(Warning::Refuses(error)) if !counts(error));
-        if !is_ignored {
-            self.update_warning(node, failure);
+        if counts {
+            self.update_warning(node, Some(Warning::Refuses(error.clone())));
         }
     }
 

@@ -371,11 +371,12 @@ impl Lease {
         report_by: Option<Instant>,
         done_until: Option<Instant>,
     ) -> PendingRelease {
+        let group = cx.group(&self.keys, self.may_hold);
         let mut release = PendingRelease::new(
             self.keys.clone(),
             cx.owner(self.owner),
             self.may_hold,
-            cx.group(&self.keys, self.may_hold).needed,
+            group.needed,
             self.keys_end,
             self.window,
         );
@@ -391,7 +392,6 @@ impl Lease {
         if let Some(until) = done_until {
             // nodes that have not granted the lock need the mark as well, because the nodes that have granted it may lose their
             // data
-            let group = cx.group(&self.keys, self.may_hold);
             let left_out = cx.left_out_of_mark(group, self.may_hold);
             let replicated_on = cx
                 .config

@@ -403,14 +403,9 @@ impl Locks {
                 self.on_vote(node, id, RoundAnswer::Script(answer));
             }
             Answer::Arm(answer) => {
-                let Context {
-                    now,
-                    config,
-                    nodes,
-                    commands,
-                    ..
-                } = &mut self.cx;
-                if nodes.on_arm_answer(*now, config, node, id, answer, commands) {
+                let cx = &mut self.cx;
+                let (nodes, commands) = (&mut cx.nodes, &mut cx.commands);
+                if nodes.on_arm_answer(cx.now, &cx.config, node, id, answer, commands) {
                     self.on_node_change(node, None);
                 }
             }
@@ -489,12 +484,10 @@ impl Locks {
         self.inspections.on_timeout(&mut self.cx);
         self.queues.on_timeout(&self.table, &mut self.cx);
         self.cx.time_out_releases();
-        match self.closing {
-            Closing::Until(deadline) if deadline <= now => self.close_now(),
-            Closing::Done | Closing::No | Closing::Sending(_) | Closing::Until(_) => {
-                self.try_close();
-            }
+        if matches!(self.closing, Closing::Until(deadline) if deadline <= now) {
+            self.close_now();
         }
+        self.try_close();
     }
 
     /// Handles only the held locks that are due at `now`.
@@ -592,19 +585,18 @@ impl Locks {
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
                 if let CommandError::Refused(error) = error {
-                    let warning = Warning::Refuses(error.clone());
-                    self.cx.watch_failures(node, Some(warning));
+                    self.cx.warn_of_refusal(node, error);
                 }
             }
             &RoundAnswer::Script(Ok(AcquireReply::TooFewReplicas { got, wanted })) => {
                 let warning = Warning::TooFewReplicas { got, wanted };
-                self.cx.watch_failures(node, Some(warning));
+                self.cx.update_warning(node, Some(warning));
             }
             RoundAnswer::RaiseCounter(Ok(_))
             | RoundAnswer::Script(Ok(_))
             | RoundAnswer::Set(Ok(_)) => {
                 if self.cx.nodes.has_failed_vote(node) {
-                    self.cx.watch_failures(node, None);
+                    self.cx.update_warning(node, None);
                 }
             }
         }
@@ -666,7 +658,8 @@ impl Locks {
         }
     }
 
-    /// Ends a lock. Its release is sent, handed over to the next lock, or replaced by the mark that the job is done.
+    /// Ends a lock. Its release is sent, or handed over to the next lock. With `report`, a granted lock gets the event `Released`.
+    /// With `done_until`, the release leaves the mark of a finished job until that time.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let mut timeout = self.cx.config.timing.release_timeout;
         // A mark gets no time for replicas here, because it might expire meanwhile. `mark_done` waits as long as is safe.
