@@ -534,20 +534,21 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Remembers the first server of each voter. The run id of a node that was not asked may be from before this wait.
+    /// Remembers the first server of each voter. The run id of a node without a connection may be from before this wait.
     fn note_servers(&mut self, status: &LockStatus) {
         let core = &self.job.request.handle.state.lock().core;
         let voters = core.voters(self.keys.first()).unwrap_or_default();
         self.servers.resize(status.nodes.len(), None);
         for ((first, node), (_, answer)) in self.servers.iter_mut().zip(voters).zip(&status.nodes) {
-            if !matches!(answer, Err(CommandError::NotSent(_))) {
+            // the slowest node is `Silent` in most looks, because they end with the answers of a quorum
+            if !matches!(answer, Err(CommandError::NotSent(it)) if *it != Problem::Silent) {
                 *first = first.or(core.run_id(node));
             }
         }
     }
 
-    /// The voters with a new server or with a problem, if one has a new server and the other voters are no quorum. A node that is
-    /// down may also have a new server by now.
+    /// The voters that have a new server or do not vote: a node that is down may also have a new server by now. `None` if no server
+    /// is new, or if the other voters are a quorum.
     fn changed_voters(&self) -> Option<Vec<(NodeId, Problem)>> {
         let (needed, now) = (self.job.request.client().votes_needed(), self.job.now());
         let core = &self.job.request.handle.state.lock().core;

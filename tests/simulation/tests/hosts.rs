@@ -1909,14 +1909,18 @@ fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
+/// Two connected clients of the first three nodes. The other nodes of the world can replace these.
+fn on_three_nodes(world: &Hosts) -> [Client; 2] {
+    let clients = [(); 2].map(|()| client_with_own_addresses(world, 1).0);
+    pass(world, SECOND);
+    clients
+}
+
 /// Two of three nodes fail over, and the host has reached only one of the new primaries so far.
 #[test]
 fn a_node_that_is_down_does_not_vouch_for_its_former_server() {
     let world = Hosts::new(5, 0);
-    let [rival, host] = [(); 2].map(|()| {
-        let nodes = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
-        world.empty_builder().nodes(nodes).unwrap().build().unwrap()
-    });
+    let [rival, host] = on_three_nodes(&world);
     let turn = world.clone().run(async move {
         let guard = rival.lock("job").acquire().await.unwrap();
         let job = host.job("job").every(INTERVAL);
@@ -1938,6 +1942,29 @@ fn a_node_that_is_down_does_not_vouch_for_its_former_server() {
             [(_, Problem::Replaced), (_, Problem::Disconnected(_))]
         ),
         "{error}"
+    );
+}
+
+/// A look for the mark ends before the slowest node answers. The host must know the server of that node all the same.
+#[test]
+fn a_host_notices_a_new_server_on_its_most_distant_node() {
+    let world = Hosts::new(5, 0).distant(&[1, 1, 50, 1, 50]);
+    let [rival, host] = on_three_nodes(&world);
+    let turn = world.clone().run(async move {
+        let guard = rival.lock("job").acquire().await.unwrap();
+        let job = host.job("job").every(INTERVAL);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        world.sleep(INTERVAL * 3 / 5).await;
+        world.swap(2, 4);
+        world.sleep(SECOND * 3).await;
+        guard.detach().unwrap();
+        world.delete(1, "job");
+        world.swap(0, 3);
+        turn.await
+    });
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
     );
 }
 
