@@ -534,7 +534,7 @@ impl WaitingHost<'_> {
         doubt.is_some_and(|it| it.marks_end <= self.job.now())
     }
 
-    /// Remembers the first server of each voter. The run id of a node without a connection may be from before this wait.
+    /// Remembers the first server of each voter. Skips nodes without a connection: their run ids may be from before this wait.
     fn note_servers(&mut self, status: &LockStatus) {
         let core = &self.job.request.handle.state.lock().core;
         let voters = core.voters(self.keys.first()).unwrap_or_default();

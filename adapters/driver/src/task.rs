@@ -353,7 +353,8 @@ impl Driver {
         }
     }
 
-    /// Makes the timer fire at `at` or earlier. Keeps an earlier timer: most deadlines are postponed, so this saves resets.
+    /// Makes the timer fire at `at` or earlier. Keeps an earlier timer until it is due: most deadlines are postponed, so this saves
+    /// resets.
     fn poll_alarm(&mut self, cx: &mut Context<'_>, now: Instant, at: Instant) -> Poll<()> {
         let Some(due) = self.client.clock.monotonic(at) else {
             return Poll::Pending;
