@@ -656,9 +656,15 @@ impl Lease {
             } else if cx.topology.is_cluster() {
                 // another node may have the key by now; the client asks for the map of slots with the same pauses
                 retry_at(cx, timing.refresh.pause(self.upkeep.failures), renewal.ttl)
-            } else {
-                // no node can be asked now; `on_voter_back` renews earlier if one connects again
+            } else if renewal
+                .group
+                .suffices_without(self.upkeep.missing.union(connected))
+            {
+                // the connected nodes can neither renew the lease nor show a loss; `on_voter_back` renews if another one connects
                 self.validity.lost_at
+            } else {
+                // the connected nodes can't renew the lease, but they can show that the key was deleted
+                renewal.started + renewal.ttl.as_duration() / 4
             };
         }
         cx.emit(Event::ExtendFailed(ExtendFailed {

@@ -1206,6 +1206,26 @@ fn the_holder_of_a_key_that_is_deleted_node_by_node_is_told_first() {
     ));
 }
 
+/// One node is down, and a second one loses the key. No renewal can succeed then, but the holder must still ask the third node.
+#[test]
+fn a_holder_that_can_not_renew_is_told_of_a_deleted_key() {
+    let lease = Duration::from_secs(6);
+    let world = Hosts::new(3, 0);
+    let [holder] = connected(&world);
+    world.clone().run(async move {
+        let guard = holder.lock("key").ttl(lease).acquire().await.unwrap();
+        world.sleep(lease / 6).await;
+        world.refuse(2, INTERVAL);
+        world.cut(2);
+        world.delete(1, "key");
+        world.sleep(lease / 5).await;
+        assert!(guard.is_held());
+        world.delete(0, "key");
+        let lost = within(&world, lease / 3, guard.lost()).await;
+        assert_eq!(lost.map(|it| it.cause), Some(LostCause::KeyMissing));
+    });
+}
+
 /// The waiter can't tell from its own lease how long that of the holder is.
 #[test]
 fn the_holder_of_a_deleted_key_is_told_first_if_the_waiter_has_another_lease() {
