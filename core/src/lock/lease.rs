@@ -270,10 +270,15 @@ impl Lease {
             adoption::delete_detached_keys(cx, round, request.keys.clone(), detached.owner);
             lease.upkeep.detached = Some(Box::new(detached.owner));
         }
-        // a node that was in quarantine, or has refused the token, may accept a repair
+        // a node that was in quarantine, has refused the token, or has connected again may accept a repair
+        let mut lacking = missing;
+        if !round.failed.is_empty() {
+            let refusers = lock.history().refusers(round, |_| true);
+            lacking = lacking.union(round.failed.difference(refusers));
+        }
         let busy = cx.busy.intersection(cx.nodes.eligible);
         let repairable = cx.nodes.responsive.difference(busy);
-        if !round.contended.is_empty() || !missing.intersection(repairable).is_empty() {
+        if !round.contended.is_empty() || !lacking.intersection(repairable).is_empty() {
             lease.renew_early(cx);
         } else if !round.failed.intersection(cx.busy).is_empty() {
             // these nodes were left out, and get the key after a renewal

@@ -1590,6 +1590,20 @@ fn a_node_whose_acquire_was_lost_gets_a_renewal_when_it_is_back() {
 }
 
 #[test]
+fn a_node_that_is_back_before_the_grant_gets_an_early_renewal() {
+    let mut world = World::new(3);
+    world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer(2, &acquire, Said::ConnectionLost);
+    world.down(2);
+    world.ready(2);
+    world.answer(0, &acquire, Said::Done);
+    world.answer(1, &acquire, Said::Done);
+    run_to(&mut world, 21);
+    world.command(Operation::Extend);
+}
+
+#[test]
 fn a_node_that_stalls_causes_no_early_renewal() {
     let mut world = World::new(3);
     world.acquire(Wait::Try);
