@@ -861,12 +861,12 @@ fn seconds(text: &str) -> Result<Duration, String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
     use super::*;
 
-    fn parse(arguments: &[&str]) -> Result<Box<RunArgs>, String> {
+    pub(crate) fn parse(arguments: &[&str]) -> Result<Box<RunArgs>, String> {
         let line = ["quorlock", "run"].iter().chain(arguments);
         match Cli::try_parse_from(line) {
             Ok(Cli {

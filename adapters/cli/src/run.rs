@@ -390,6 +390,8 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
 fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
     let exit = match error {
         AcquireError::BadKeys(_) | AcquireError::BadRequest { .. } => Exit::USAGE,
+        // no other client has kept us from the lock, so `-E 0` must not turn this into a success
+        AcquireError::Expired { .. } if args.ticket.is_none() => Exit::LOST,
         AcquireError::Contended { .. }
         | AcquireError::Deadline { .. }
         | AcquireError::Expired { .. } => args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new),
@@ -490,4 +492,20 @@ fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, Option<OsString>)> 
 fn lines(lines: impl Iterator<Item = Option<Vec<u8>>>) -> Option<Vec<u8>> {
     let lines: Option<Vec<Vec<u8>>> = lines.collect();
     lines.map(|lines| lines.join(&b'\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::tests::parse;
+
+    /// That takes a pause of the process between the grant and the next poll, which a test can't arrange.
+    #[test]
+    fn a_lease_that_ends_before_the_start_is_a_loss_and_no_conflict() {
+        let keys = Keys::from(Bytes::from_static(b"key"));
+        let error = AcquireError::Expired { keys: keys.clone() };
+        let args = parse(&["-n", "-E", "0", "key", "true"]);
+        let exit = args.map(|args| refused(&error, &keys, &args).exit);
+        assert_eq!(exit, Ok(Exit::LOST));
+    }
 }
