@@ -772,6 +772,13 @@ fn duration(text: &str) -> Result<Duration, String> {
                 .to_owned(),
         );
     }
+    // humantime panics on a sum of exactly 2^64 seconds. To reach that, a text needs more digits than this.
+    let is_digit = |it: &char| it.is_ascii_digit();
+    let (whole, rest) = text.split_once('.').unwrap_or((text, ""));
+    let rest = rest.trim_start_matches(|it| is_digit(&it));
+    if whole.chars().chain(rest.chars()).filter(is_digit).count() > 11 {
+        return Err("the duration has more than 11 digits: use a larger unit".to_owned());
+    }
     humantime::parse_duration(text)
         .map_err(|error| format!("{error}; a duration has a unit, as in 500ms, 10s or 2m"))
 }

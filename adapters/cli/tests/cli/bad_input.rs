@@ -102,6 +102,17 @@ fn mistakes_that_would_go_unnoticed() {
     );
 }
 
+#[test]
+fn a_duration_that_overflows() {
+    for wait in ["18446744073709551615s 1000ms", "99999999999999999999999d"] {
+        let arguments = ["--embedded", "1", "--wait", wait, "key", "true"];
+        refuses(&[], &arguments, 64, &["use a larger unit"]);
+    }
+    // Go prints durations in this form
+    let precise = ["--embedded=1", "--wait=1h23m45.678901234s", "key", "true"];
+    assert_eq!(outcome(run_on(&[], &precise)).code(), 0);
+}
+
 /// `unlock` would ask another shard and call the lock free, and `arm` would store another longest lease.
 #[test]
 fn each_subcommand_refuses_a_misspelled_variable() {
