@@ -323,6 +323,11 @@ pub enum UrlFault {
     /// The URL has a user name for the sentinels, but no password.
     #[error("sentinel_user needs a password: add sentinel_password=.. to the query")]
     SentinelPassword,
+    /// The path of a socket seems to contain a password.
+    #[error(
+        "write the user and password of a socket as parameters: unix:///PATH?user=NAME&pass=PASSWORD. If the path has an `@`, write it as %40"
+    )]
+    SocketLogin,
     /// The URL asks for TLS, but the feature `tls` is off.
     #[error("this program was built without TLS: turn on the feature `tls` of quorlock")]
     Tls,
@@ -403,6 +408,9 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
     if path.is_empty() || path.ends_with('/') {
         return Err(UrlFault::PathMissing);
     }
+    if path.split_once(':').is_some_and(|(_, it)| it.contains('@')) {
+        return Err(UrlFault::SocketLogin);
+    }
     if !path.starts_with('/') {
         return Err(UrlFault::PathRelative);
     }
@@ -413,6 +421,11 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
+    // the path is the name of the node in errors and logs
+    let file = path.rsplit('/').next().unwrap_or_default().to_lowercase();
+    if file.contains("pass=") || file.contains("password=") {
+        return Err(UrlFault::SocketLogin);
+    }
     let (mut database, mut username, mut password) = (None, String::new(), None);
     for parameter in parameters(query) {
         let (name, value) = parameter?;
@@ -842,6 +855,9 @@ mod tests {
             ("/run/r.sock,password=secret", "write `?` before"),
             ("/run/r.sock; Password=secret", "write `?` before"),
             ("/run/r.sock&auth=secret", "write `?` before"),
+            ("unix:///run/r.sock%3FPassword=secret", "as parameters"),
+            ("unix://:secret@/run/r.sock", "as parameters"),
+            ("unix:///:secret@/run/r.sock", "as parameters"),
         ]);
         "unix:///run/bypass=1/a.sock".parse::<NodeUrl>().unwrap();
     }
@@ -862,10 +878,10 @@ mod tests {
     #[test]
     #[cfg(feature = "tls-no-provider")]
     fn no_typo_shows_the_password_or_sends_it_without_tls() {
-        let is_harmful = |text: &String| match text.parse::<NodeUrl>() {
+        let is_harmful = |text: &String, has_tls: bool| match text.parse::<NodeUrl>() {
             Ok(NodeUrl { config, .. }) => {
                 let asks_for_tls = !matches!(split_scheme(text), ("redis" | "redis+sentinel", rest) if rest != text);
-                config.name.contains("secret") || asks_for_tls && !config.tls
+                config.name.contains("secret") || has_tls && asks_for_tls && !config.tls
             }
             Err(error) => format!("{error} {error:?}").contains("secret"),
         };
@@ -873,11 +889,11 @@ mod tests {
             "rediss://user:secret@host:1/2",
             "rediss://:secret@[::1]",
             "rediss+sentinel://:secret@a/orders?sentinel=b&sentinel_password=secret",
+            "unix:///run/r.sock?pass=secret",
         ];
         let harmful: Vec<_> = urls
             .into_iter()
-            .flat_map(typos)
-            .filter(is_harmful)
+            .flat_map(|url| typos(url).filter(|it| is_harmful(it, url.starts_with("rediss"))))
             .collect();
         assert!(harmful.is_empty(), "{}: {harmful:#?}", harmful.len());
     }
