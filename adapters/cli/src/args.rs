@@ -772,7 +772,8 @@ fn duration(text: &str) -> Result<Duration, String> {
                 .to_owned(),
         );
     }
-    // humantime panics on a sum of exactly 2^64 seconds. To reach that, a text needs more digits than this.
+    // humantime panics if the parts of a duration add up to exactly 2^64 seconds. 11 digits can't reach that sum. The digits of the
+    // first fraction do not count.
     let is_digit = |it: &char| it.is_ascii_digit();
     let (whole, rest) = text.split_once('.').unwrap_or((text, ""));
     let rest = rest.trim_start_matches(|it| is_digit(&it));

@@ -499,7 +499,7 @@ mod tests {
     use super::*;
     use crate::args::tests::parse;
 
-    /// That takes a pause of the process between the grant and the next poll, which a test can't arrange.
+    /// Calls `refused` directly: the error needs a pause of the process right after the grant, and a test can't arrange that.
     #[test]
     fn a_lease_that_ends_before_the_start_is_a_loss_and_no_conflict() {
         let keys = Keys::from(Bytes::from_static(b"key"));

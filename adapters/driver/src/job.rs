@@ -540,15 +540,15 @@ impl WaitingHost<'_> {
         let voters = core.voters(self.keys.first()).unwrap_or_default();
         self.servers.resize(status.nodes.len(), None);
         for ((first, node), (_, answer)) in self.servers.iter_mut().zip(voters).zip(&status.nodes) {
-            // the slowest node is `Silent` in most looks, because they end with the answers of a quorum
+            // A `Silent` node is connected. A look ends when a quorum has answered, so the slowest node is usually `Silent`.
             if !matches!(answer, Err(CommandError::NotSent(it)) if *it != Problem::Silent) {
                 *first = first.or(core.run_id(node));
             }
         }
     }
 
-    /// The voters that have a new server or do not vote: a node that is down may also have a new server by now. `None` if no server
-    /// is new, or if the other voters are a quorum.
+    /// The voters that have a new server, and those that can't vote now, because their servers may be new too. `None` if no server is
+    /// known to be new, or if the other voters form a quorum.
     fn changed_voters(&self) -> Option<Vec<(NodeId, Problem)>> {
         let (needed, now) = (self.job.request.client().votes_needed(), self.job.now());
         let core = &self.job.request.handle.state.lock().core;

@@ -325,7 +325,7 @@ pub enum UrlFault {
     SentinelPassword,
     /// The path of a socket seems to contain a password.
     #[error(
-        "write the user and password of a socket as parameters: unix:///PATH?user=NAME&pass=PASSWORD. If the path has an `@`, write it as %40"
+        "write the user and password of a socket as parameters: unix:///PATH?user=NAME&pass=PASSWORD. Write %40 for each `@` in the path"
     )]
     SocketLogin,
     /// The URL asks for TLS, but the feature `tls` is off.
@@ -421,7 +421,7 @@ fn unix(text: &str) -> Result<NodeUrl, UrlFault> {
         return Err(UrlFault::QueryMark);
     }
     let path = decoded(path, "path")?;
-    // the path is the name of the node in errors and logs
+    // errors and logs show the path, so it must not contain a password
     let file = path.rsplit('/').next().unwrap_or_default().to_lowercase();
     if file.contains("pass=") || file.contains("password=") {
         return Err(UrlFault::SocketLogin);

@@ -149,7 +149,7 @@ impl Future for TokioTimer {
 impl Timer for TokioTimer {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
         self.sleep.as_mut().reset(at.into());
-        self.looking.take_if(|yields| !yields.is_empty()); // tokio must poll the sockets after the new time
+        self.looking.take_if(|yields| !yields.is_empty()); // a yield counts only if it began after the new time
     }
 }
 

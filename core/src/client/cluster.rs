@@ -353,7 +353,7 @@ impl CoreClient {
                     connections: link.session.identities.clone(),
                 });
             }
-            // its releases go to the nodes that now have the slots
+            // the releases for the removed node go to the nodes that now have its slots
             self.locks.cx.retarget_releases();
             self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);

@@ -48,7 +48,7 @@ impl Counters {
     /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
     /// counter. That happens only if the counter is far ahead of the clocks, and:
     /// * the token of the `pending` round already exceeds the `high_counter`, or
-    /// * there is no such round or counter, and we have lowered our token since the last pause.
+    /// * `pending` or the `high_counter` is `None`, and we have lowered our token since the last pause.
     pub(super) fn raise_or_ignore(
         &mut self,
         cx: &Context,

@@ -1929,7 +1929,7 @@ fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
 }
 
-/// Two connected clients of the first three nodes. The other nodes of the world can replace these.
+/// Connects two clients to the first three nodes. A test can swap one of these nodes for a spare one.
 fn on_three_nodes(world: &Hosts) -> [Client; 2] {
     let clients = [(); 2].map(|()| client_with_own_addresses(world, 1).0);
     pass(world, SECOND);
@@ -1988,7 +1988,7 @@ fn a_host_notices_a_new_server_on_its_most_distant_node() {
     );
 }
 
-/// The client still knows the former server when the job starts, but this wait has read only the new one.
+/// The client still remembers the former server when the wait begins. But during the wait, it reaches only the new server.
 #[test]
 fn a_restart_just_before_the_wait_does_not_keep_a_host_from_a_failed_job() {
     let world = Hosts::new(1, 0);

@@ -28,11 +28,11 @@ use crate::subject::{client, urls};
 /// Pairs of a shorter and a longer run: their difference leaves out what happens once.
 const PAIRS: [usize; 2] = [640, 1_920];
 
-/// The same for allocations. These runs need no valgrind, so they can be long enough for all queues to reach their size.
+/// The pairs of the two runs that count allocations. They need no valgrind, so they can last until all queues have stopped growing.
 const MANY_PAIRS: [usize; 2] = [6_400, 64_000];
 
-/// The instructions that a pair may take in the client: nodes, tasks, instructions. The client reads the clocks of the nodes once
-/// a millisecond. So on a slow machine, the pair of a single task takes up to 8 % more.
+/// The instructions that a pair may take in the client: nodes, tasks, instructions. The client reads the clocks of the nodes at
+/// most once a millisecond. A slow machine makes fewer pairs in that time, so with a single task, a pair takes up to 8 % more.
 const IN_CLIENT: [(usize, usize, f64); 3] =
     [(1, 64, 17_000.0), (5, 64, 24_300.0), (5, 1, 74_000.0)];
 
