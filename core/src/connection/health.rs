@@ -268,7 +268,7 @@ impl Link {
         self.failures = self.failures.saturating_add(1);
         let pause = if permanent {
             // first somebody has to change the server or the client
-            timing.reconnect.longest.saturating_mul(4)
+            timing.reconnect.pause(u32::MAX).saturating_mul(4)
         } else {
             timing.reconnect.pause(self.failures)
         };

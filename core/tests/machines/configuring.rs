@@ -117,6 +117,16 @@ fn a_pause_lasts_at_least_a_millisecond() {
 }
 
 #[test]
+fn pauses_grow_from_a_first_one_of_zero() {
+    let backoff = Backoff {
+        first: Duration::ZERO,
+        longest: Duration::from_millis(500),
+    };
+    let pauses = [1, 2, 3, u32::MAX].map(|failures| backoff.pause(failures).as_millis());
+    assert_eq!(pauses, [1, 2, 4, 500]);
+}
+
+#[test]
 fn a_line_of_an_answer_has_at_most_64_kib() {
     for (length, broken) in [(65_536, false), (65_537, true)] {
         let mut wire = Wire::ready(config(1));
