@@ -54,6 +54,16 @@ fn room_for_an_acquire_and_its_release() {
 }
 
 #[test]
+fn a_timeout_of_zero_is_refused() {
+    let [mut connect, mut round] = [config(1), config(1)];
+    connect.timing.connect_timeout = Duration::ZERO;
+    round.timing.round_timeout = Duration::ZERO;
+    for config in [connect, round] {
+        assert_eq!(config.votes_needed(), Err(ConfigError::ZeroTimeout));
+    }
+}
+
+#[test]
 fn a_place_in_a_fair_queue_must_not_be_too_short() {
     let place_ttl = Duration::from_millis(1);
     let config = Config {
