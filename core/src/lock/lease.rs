@@ -169,6 +169,11 @@ impl Renewal {
         }
     }
 
+    /// If this renewal fails, a retry before this time keeps its votes. A later one asks all nodes again.
+    fn votes_expire_at(&self) -> Instant {
+        self.started + self.ttl.as_duration() / 4
+    }
+
     /// Makes the renewal pending again, and returns the `connected` nodes to ask: those that have failed, and those that were
     /// busy with the previous renewal and have answered it since.
     const fn retry(&mut self, connected: NodeSet, renewing: NodeSet) -> NodeSet {
@@ -498,8 +503,7 @@ impl Lease {
         if let Some(renewal) = &mut self.upkeep.renewal
             && renewal.outcome != Decision::Won
             && (renewal.ttl, renewal.group) == (ttl, group)
-            && (renewal.outcome == Decision::Pending
-                || cx.now < renewal.started + ttl.as_duration() / 4)
+            && (renewal.outcome == Decision::Pending || cx.now < renewal.votes_expire_at())
         {
             // The last attempt is still pending or has just failed. Its votes still count, so ask only the other nodes.
             let to = renewal.retry(connected, renewing);
@@ -669,7 +673,7 @@ impl Lease {
                 self.validity.lost_at
             } else {
                 // the connected nodes can't renew the lease, but they can show that the key was deleted
-                renewal.started + renewal.ttl.as_duration() / 4
+                renewal.votes_expire_at()
             };
         }
         cx.emit(Event::ExtendFailed(ExtendFailed {
