@@ -17,8 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::support::{
-    Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, state, through,
-    wait_until,
+    Marks, Running, assert_empty, outcome, preload, quorlock, run_on, run_script, through,
+    wait_for_stop, wait_until,
 };
 
 /// Creates a file when it is ready, and writes down each signal that it gets.
@@ -76,7 +76,7 @@ fn a_stopped_command_is_continued_to_get_sigterm() {
             &format!("trap 'exit 12' TERM; {stops}"),
         );
         let stopped = marks.pid("ready");
-        wait_until("the stop", || (state(stopped) == 'T').then_some(()));
+        wait_for_stop(stopped);
         running.signal(Signal::TERM);
         assert_eq!(running.finish().code(), 12);
         assert_empty(&fleet);

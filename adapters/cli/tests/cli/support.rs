@@ -266,6 +266,17 @@ pub(crate) fn state(pid: Pid) -> char {
         .unwrap_or('X')
 }
 
+/// Waits until every thread of a process has stopped. Before that, the kernel does not count the process as stopped: it neither
+/// tells the parent, nor continues the job when its shell ends.
+pub(crate) fn wait_for_stop(pid: Pid) {
+    wait_until("a process to stop", || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+        let mut ids =
+            threads.filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?));
+        (state(pid) == 'T' && ids.all(|id| state(id) == 'T')).then_some(())
+    });
+}
+
 /// Whether a process is alive. A zombie is not.
 pub(crate) fn lives(pid: Pid) -> bool {
     !matches!(state(pid), 'Z' | 'X') && test_kill_process(pid).is_ok()

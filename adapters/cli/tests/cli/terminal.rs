@@ -16,7 +16,9 @@ use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use super::support::{Marks, hold_key, lives, pttl, run_on, state, wait_for_death, wait_until};
+use super::support::{
+    Marks, hold_key, lives, pttl, run_on, state, wait_for_death, wait_for_stop, wait_until,
+};
 
 /// An interactive shell in its own terminal.
 pub(crate) struct Shell {
@@ -349,7 +351,7 @@ fn a_job_that_is_suspended_for_a_moment_goes_on() {
     let command = shell.marks().pid("pid");
     shell.press("\x1a");
     for pid in [quorlock, command] {
-        wait_until("the job to stop", || (state(pid) == 'T').then_some(()));
+        wait_for_stop(pid);
     }
     shell.press("fg; echo $? > part; mv part status\n");
     for pid in [quorlock, command] {
@@ -376,7 +378,7 @@ fn ctrl_c_comes_once_after_a_job_was_suspended() {
     let command = shell.marks().pid("pid");
     wait_until("the read", || (state(command) == 'S').then_some(()));
     shell.press("\x1a");
-    wait_until("the job to stop", || (state(quorlock) == 'T').then_some(()));
+    wait_for_stop(quorlock);
     shell.press("fg\n");
     wait_until("the job to go on", || {
         (state(quorlock) != 'T').then_some(())
@@ -405,7 +407,7 @@ fn a_job_that_is_suspended_for_too_long_is_ended_before_the_lease() {
     let quorlock = shell.run(&fleet[0], &["--ttl", "4s"], WAITS);
     let command = shell.marks().pid("pid");
     shell.press("\x1a");
-    wait_until("the job to stop", || (state(quorlock) == 'T').then_some(()));
+    wait_for_stop(quorlock);
     assert!(lives(command));
     // the lease is not renewed now
     let left = u64::try_from(pttl(&fleet[0], "key")).unwrap();
@@ -475,7 +477,7 @@ fn a_signal_is_passed_on_after_only_the_command_was_continued() {
     let command = shell.marks().pid("pid");
     shell.press("\x1a");
     for pid in [quorlock, command] {
-        wait_until("the job to stop", || (state(pid) == 'T').then_some(()));
+        wait_for_stop(pid);
     }
     // the keeper may still be about to stop `quorlock` itself
     thread::sleep(Duration::from_millis(100));
@@ -526,9 +528,7 @@ fn an_outage_is_not_blamed_on_a_stopped_command() {
         shell.prepare(&fleet[0], &["--ttl", "1s"], &["sh", "-c", script]);
         shell.press(start);
         let command = shell.marks().pid("pid");
-        wait_until("the command to stop", || {
-            (state(command) == 'T').then_some(())
-        });
+        wait_for_stop(command);
         fleet[0].pause();
         let screen = wait_until("the loss", || {
             Some(shell.screen()).filter(|it| it.contains("the command was dead"))
@@ -550,7 +550,7 @@ fn a_stopped_command_gets_sigterm_before_it_goes_on() {
         shell.press(start);
         let (command, quorlock) = (shell.marks().pid("pid"), shell.marks().pid("quorlock"));
         let stopped = if stops_too { quorlock } else { command };
-        wait_until("the stop", || (state(stopped) == 'T').then_some(()));
+        wait_for_stop(stopped);
         kill_process(quorlock, Signal::TERM).unwrap();
         if stops_too {
             kill_process(quorlock, Signal::CONT).unwrap();
@@ -572,7 +572,7 @@ fn a_suspended_waiter_ends_with_its_shell() {
     // time to start all helpers
     thread::sleep(Duration::from_millis(500));
     shell.press("\x1a");
-    wait_until("the stop", || (state(quorlock) == 'T').then_some(()));
+    wait_for_stop(quorlock);
     drop(shell);
     wait_for_death(quorlock);
 }
@@ -590,7 +590,7 @@ fn a_suspended_quorlock_marks_a_job_that_has_ended() {
     shell.marks().wait_for("ready");
     let quorlock = shell.marks().pid("quorlock");
     shell.press("\x1a");
-    wait_until("the stop", || (state(quorlock) == 'T').then_some(()));
+    wait_for_stop(quorlock);
     fs::remove_file(shell.marks().path("ready")).unwrap();
     wait_for_death(quorlock);
     assert!(pttl(&fleet[0], "key") > 60_000);
@@ -620,9 +620,7 @@ fn the_lock_is_released_if_a_stopped_command_is_killed() {
     let shell = Shell::start(Marks::new());
     let script = "echo $$ > part; mv part ready; kill -STOP $$";
     let quorlock = shell.run(&fleet[0], &[], script);
-    wait_until("quorlock to stop", || {
-        (state(quorlock) == 'T').then_some(())
-    });
+    wait_for_stop(quorlock);
     kill_process(shell.marks().pid("ready"), Signal::KILL).unwrap();
     wait_for_death(quorlock);
     assert_eq!(pttl(&fleet[0], "key"), -2);
