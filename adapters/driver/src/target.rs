@@ -213,9 +213,12 @@ pub(crate) struct PrimaryWatch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewestPrimary {
     answer: Arc<Mutex<Option<(NamedPrimary, Instant)>>>,
-    /// Until when the client waits for a majority, because a minority has named another primary. With a short connect timeout,
+    /// Until when the client waits for a majority, because it doubts what a minority has named. With a short connect timeout,
     /// that takes several attempts.
     doubt_ends: Arc<Mutex<Option<Instant>>>,
+    /// Since when the client has asked each sentinel that has neither answered nor failed. An attempt that fails quickly drops its
+    /// open questions, so the next attempt must know of them.
+    unanswered: Arc<Mutex<BTreeMap<usize, Instant>>>,
 }
 
 impl NewestPrimary {
@@ -290,8 +293,12 @@ impl Sentinels {
                 rotation: Rotation::default(),
                 asks_at: runtime.now(),
             };
+            let now = runtime.now();
+            locked(&newest.unanswered).entry(place).or_insert(now);
             let next = move |mut listener: SentinelListener| async move {
-                Some(((place, listener.next().await), listener))
+                let answer = listener.next().await;
+                locked(&listener.newest.unanswered).remove(&place);
+                Some(((place, answer), listener))
             };
             stream::unfold(listener, next).boxed()
         };
@@ -331,6 +338,8 @@ impl Sentinels {
         let count = answers.len();
         let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
         let mut deadline: Option<Instant> = None;
+        let oldest = locked(&newest.unanswered).values().min().copied();
+        let keeps_failing = oldest.is_some_and(|it| it + PATIENCE <= runtime.now());
         poll_fn(|cx| {
             while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
                 said.insert(place, answer);
@@ -350,9 +359,10 @@ impl Sentinels {
             }
             reasons.insert(0, late);
             on_step(&reasons.join("; "));
-            // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
+            // Wait longer if only a minority names another primary, or one that keeps failing. That minority may be stale, and
+            // the majority may be slow.
             if let Some((_, best)) = best(&named)
-                && newest.endpoint().is_some_and(|it| it != best.endpoint)
+                && (keeps_failing || newest.endpoint().is_some_and(|it| it != best.endpoint))
                 && 2 * rank(best, &named).votes <= count
             {
                 let end = *locked(&newest.doubt_ends).get_or_insert(runtime.now() + PATIENCE);
@@ -361,7 +371,9 @@ impl Sentinels {
             deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
         })
         .await;
-        *locked(&newest.doubt_ends) = None;
+        if locked(&newest.doubt_ends).take().is_some() {
+            locked(&newest.unanswered).clear();
+        }
         said
     }
 }

@@ -226,9 +226,9 @@ fn a_holder_is_told_at_once_if_a_failover_has_lost_its_lock() {
     assert!(began.elapsed() < lease / 6, "{:?}", began.elapsed());
 }
 
-/// Calls `test` with a client and the new primary. The first sentinel has missed the failover. The `others` know of it, but
+/// Calls `test` with a client, the old primary and the new one. The first sentinel has missed the failover. The `others` know of it, but
 /// need half a second to answer.
-fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server)) {
+fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server, &Server)) {
     let _turn = turn::take();
     let plain = Options::new();
     let [old, new] = [(); 2].map(|()| Server::start(&plain));
@@ -240,7 +240,7 @@ fn with_far_sentinels(others: usize, test: impl FnOnce(Client, &Server)) {
         others = format!("{others}&sentinel={}", proxy.address());
     }
     let url = format!("redis+sentinel://{}/orders?{others}", stale.address());
-    test(client_of(&url), &new);
+    test(client_of(&url), &old, &new);
 }
 
 /// Whether the client gets its next lock on this server.
@@ -255,9 +255,49 @@ fn locks_on(client: &Client, server: &Server) -> bool {
 /// The sentinel that is right answers too late for a new connection. The client must not return to the old primary each time.
 #[test]
 fn a_client_remembers_the_highest_epoch() {
-    with_far_sentinels(1, |client, new| {
+    with_far_sentinels(1, |client, _, new| {
         assert!((0..100).any(|_| locks_on(&client, new)));
     });
+}
+
+/// Each attempt to connect fails before the sentinel that is right has answered.
+#[test]
+fn a_client_waits_for_a_slow_sentinel_if_the_quick_one_names_a_dead_primary() {
+    with_far_sentinels(1, |client, old, new| {
+        old.kill();
+        smol::block_on(lock_on(&client, new));
+    });
+}
+
+/// The client connects, and its handshake fails before the sentinel that is right has answered.
+#[test]
+fn a_client_waits_for_a_slow_sentinel_if_the_quick_one_names_a_replica() {
+    with_far_sentinels(1, |client, old, new| {
+        // a replica of the new primary would pass the news on to the stale sentinel
+        Connection::to(old).order(&["REPLICAOF", "127.0.0.1", &ports::free().to_string()]);
+        smol::block_on(lock_on(&client, new));
+    });
+}
+
+/// The client has given up on the frozen sentinel during the first connection. So it must not wait 4 s for it before the second.
+#[test]
+fn a_frozen_sentinel_does_not_delay_the_successor_of_a_connection_that_worked() {
+    let _turn = turn::take();
+    let plain = Options::new();
+    let primary = Server::start(&plain);
+    let [good, frozen] = [(); 2].map(|()| sentinel_of(&primary, 1, &plain));
+    frozen.pause();
+    let (first, second) = (good.address(), frozen.address());
+    let client = client_of(&format!(
+        "redis+sentinel://{first}/orders?sentinel={second}"
+    ));
+    smol::block_on(lock_on(&client, &primary));
+    thread::sleep(Duration::from_secs(5));
+    Connection::to(&primary).call(&["CLIENT", "KILL", "USER", "default"]);
+    let began = Instant::now();
+    smol::block_on(lock_on(&client, &primary));
+    let waited = began.elapsed();
+    assert!(waited < Duration::from_secs(3), "{waited:?}");
 }
 
 /// Two sentinels of three name the new primary, and answer too late for a new connection. Their epoch is not higher than that of
@@ -334,7 +374,7 @@ fn a_short_connect_timeout_does_not_prolong_the_wait_for_a_frozen_sentinel() {
 /// A new client knows no epoch, so one answer of three is not enough.
 #[test]
 fn a_new_client_waits_for_half_of_the_sentinels() {
-    with_far_sentinels(2, |client, new| smol::block_on(lock_on(&client, new)));
+    with_far_sentinels(2, |client, _, new| smol::block_on(lock_on(&client, new)));
 }
 
 /// A slow name server, or a TLS handshake with another continent, can take as long. The other sentinel is down.
