@@ -290,6 +290,7 @@ impl Sentinels {
                 lookups: lookups.clone(),
                 address: address.clone(),
                 connection: None,
+                fallback: None,
                 rotation: Rotation::default(),
                 asks_at: runtime.now(),
             };
@@ -494,6 +495,8 @@ struct SentinelListener {
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
+    /// The former connection, until the sentinel answers on a new one. It may still report a failover.
+    fallback: Option<(SentinelConnection, Endpoint)>,
     /// Set while the listener waits for an answer. So a frozen sentinel counts as failed even if the listener is dropped first.
     rotation: Rotation,
     /// When the listener may open its next connection.
@@ -535,9 +538,24 @@ impl SentinelListener {
                 Err(error) if error.kind() != io::ErrorKind::TimedOut => {
                     self.asks_at = runtime.now() + PAUSE;
                 }
+                Err(_) if connection.sentinel.reports_changes() => {
+                    self.fallback = Some((connection, former));
+                }
                 Ok(_) | Err(_) => {}
             }
         }
+        let mut fallback = self.fallback.take();
+        let heard = poll_fn(|cx| poll_failover(&mut fallback, cx));
+        let named = select(heard, pin!(self.ask_after_pause()))
+            .await
+            .factor_first()
+            .0;
+        self.fallback = fallback.filter(|_| named.is_err());
+        named
+    }
+
+    async fn ask_after_pause(&mut self) -> io::Result<NamedPrimary> {
+        let runtime = Arc::clone(&self.runtime);
         if runtime.now() < self.asks_at {
             // a sentinel may refuse each connection, or announce a failover on each
             runtime.timer(self.asks_at).await;
@@ -592,6 +610,21 @@ impl SentinelListener {
             (None, _) => error,
         }
     }
+}
+
+/// Ready when the connection reports another primary than the one beside it. Closes the connection if it fails or reports
+/// anything else.
+fn poll_failover(
+    open: &mut Option<(SentinelConnection, Endpoint)>,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<NamedPrimary>> {
+    if let Some((connection, former)) = open {
+        match ready!(connection.poll_said(cx)) {
+            Ok(named) if named.endpoint != *former => return Poll::Ready(Ok(named)),
+            Ok(_) | Err(_) => *open = None,
+        }
+    }
+    Poll::Pending
 }
 
 impl SentinelConnection {

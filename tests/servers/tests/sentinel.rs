@@ -495,25 +495,29 @@ fn a_client_follows_a_failover_while_it_connects() {
     assert!(waited < Duration::from_secs(2), "{waited:?}");
 }
 
-/// The old primary still grants locks. The open subscription is the only way to learn of the new one.
+/// The old primary still grants locks. The open subscription is the only way to learn of the new one. After 10 s, the client tries to
+/// replace that subscription.
 #[test]
 fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() {
     let _turn = turn::take();
-    let plain = Options::new();
-    let [old, new] = [(); 2].map(|()| Server::start(&plain));
-    let sentinel = sentinel_of(&old, 1, &plain);
-    let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
-    let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
-    let mut admin = Connection::to(&sentinel);
-    admin.order(&["ACL", "SETUSER", "default", "resetpass", ">new"]);
-    announce(&mut admin, &new);
-    let began = Instant::now();
-    wait_until("the client has left the old primary", || {
-        client.nodes().iter().all(|node| node.problem.is_some())
+    turn::at_once([0, 12].map(Duration::from_secs), |quiet| {
+        let plain = Options::new();
+        let [old, new] = [(); 2].map(|()| Server::start(&plain));
+        let sentinel = sentinel_of(&old, 1, &plain);
+        let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
+        let _guard = smol::block_on(client.lock(KEY).acquire_within(PATIENCE)).unwrap();
+        let mut admin = Connection::to(&sentinel);
+        admin.order(&["ACL", "SETUSER", "default", "resetpass", ">new"]);
+        thread::sleep(quiet);
+        announce(&mut admin, &new);
+        let began = Instant::now();
+        wait_until("the client has left the old primary", || {
+            client.nodes().iter().all(|node| node.problem.is_some())
+        });
+        // after some seconds, the sentinel makes the old primary close its connections
+        let waited = began.elapsed();
+        assert!(waited < Duration::from_secs(2), "{quiet:?}: {waited:?}");
     });
-    // after some seconds, the sentinel makes the old primary close its connections
-    let waited = began.elapsed();
-    assert!(waited < Duration::from_secs(2), "{waited:?}");
 }
 
 /// An operator who introduces a password gives it to the clients first, and then to the sentinels.
