@@ -26,7 +26,8 @@ impl DecodeError {
 
     /// The position, in bytes from the start of the frame. It is the first wrong byte, or the type byte if the value as a
     /// whole is wrong: for example, it exceeds a limit, or it is a malformed double or big number. It does
-    /// not depend on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`.
+    /// not depend on how the bytes were cut. A position above `u32::MAX` is reported as `u32::MAX`. In a verbatim string, a
+    /// wrong ending is reported before a missing colon.
     ///
     /// The position is 0 for the kinds `Argument` and `Quotes`. If a client sends a command as a line of words, the position
     /// refers to the array that the decoder builds from that line.
