@@ -395,10 +395,10 @@ impl Link {
         };
         // a slow server that still answers is not silent, however old the next command is
         let silent_since = since.max(self.session.answered());
-        let (stalled_at, cut_at) = (
-            self.stalls_at(since, timing),
-            silent_since + timing.stall_limit,
-        );
+        // a server is silent while it waits for its replicas
+        let suspect_at = silent_since + timing.stall_after + self.replica_timeout();
+        let cut_at = suspect_at.max(silent_since + timing.stall_limit);
+        let stalled_at = self.stalls_at(since, timing);
         if cut_at <= now {
             LinkDuty::Disconnect("it did not answer for too long")
         } else if stalled_at > now {
@@ -411,9 +411,7 @@ impl Link {
             }
             LinkDuty::Disconnect(ONLY_THIS_IS_SILENT)
         } else {
-            let probe_at = self
-                .probe_at
-                .max(silent_since + timing.stall_after + self.replica_timeout());
+            let probe_at = self.probe_at.max(suspect_at);
             if probe_at > now {
                 return LinkDuty::LookAt(probe_at.min(cut_at));
             }

@@ -908,6 +908,29 @@ fn a_node_is_not_silent_while_it_executes_two_waits() {
     }
 }
 
+/// The user has raised the timeouts for rounds and replicas, but has left `stall_limit` at 5 s.
+#[test]
+fn a_connection_is_kept_while_its_node_may_wait_for_its_replicas() {
+    let replication = Replication {
+        timeout: millis(8_000),
+        ..Replication::new(1)
+    };
+    let mut config = replicated(1, replication);
+    config.timing.round_timeout = millis(10_000);
+    let mut wire = greeted(config, NONE_HEARD);
+    let request = AcquireRequest::new("key", Ttl::from_millis(30_000));
+    wire.client.acquire(wire.now, request).unwrap();
+    wire.sent();
+    wire.receive(DONE);
+    wire.sent();
+    for (now, is_kept) in [(5_000, true), (8_250, true), (9_000, false)] {
+        wire.to(at(now));
+        let problem = wire.client.problem(wire.now, node(0));
+        let is_cut = matches!(problem, Some(Problem::Disconnected(_)));
+        assert_eq!(!is_cut, is_kept, "at {now}: {problem:?}");
+    }
+}
+
 /// One `WAIT` is late, and then the node is full. Further late ones must not make the warning change back and forth.
 #[test]
 fn missing_replicas_do_not_hide_that_a_node_is_full() {
