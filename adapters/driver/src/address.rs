@@ -285,7 +285,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::{Task, Timer};
-    use crate::target::{NewestPrimary, Sentinels};
+    use crate::target::{NewestPrimary, OpenQuestions, Sentinels};
 
     /// A runtime for five ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
     /// connection is reported. 4 ignores the attempts of the first 700 ms, refuses them until 1.2 s, and then accepts them.
@@ -488,7 +488,13 @@ mod tests {
             let (runtime, newest): (Arc<dyn Runtime>, _) =
                 (Arc::new(host), NewestPrimary::default());
             let found = sentinels
-                .find(&runtime, &newest, &Lookups::default(), &|_| ())
+                .find(
+                    &runtime,
+                    &newest,
+                    &OpenQuestions::default(),
+                    &Lookups::default(),
+                    &|_| (),
+                )
                 .now_or_never()
                 .unwrap();
             let error = found.err().unwrap().to_string();

@@ -17,7 +17,7 @@ use quorlock_core::{Backoff, Conn, Credentials, Output};
 use crate::address::{Lookups, Rotation};
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
-use crate::target::{Moved, NewestPrimary, Target};
+use crate::target::{Moved, NewestPrimary, OpenQuestions, Target};
 use crate::watched::locked;
 
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
@@ -52,6 +52,7 @@ pub(crate) struct Transport {
     pub(crate) conn: Option<Conn>,
     target: Target,
     newest: NewestPrimary,
+    questions: OpenQuestions,
     lookups: Lookups,
     /// The connection counts as failed until the server sends something. The TLS handshake is no answer, because a proxy may
     /// complete it for a server that is gone.
@@ -132,6 +133,7 @@ impl Transport {
             conn: None,
             target,
             newest: NewestPrimary::default(),
+            questions: OpenQuestions::default(),
             lookups,
             rotation: Rotation::default(),
             state: SocketState::Down,
@@ -169,7 +171,7 @@ impl Transport {
         let provider = provider.cloned();
         let runtime = Arc::clone(runtime);
         let (target, newest) = (self.target.clone(), self.newest.clone());
-        let lookups = self.lookups.clone();
+        let (questions, lookups) = (self.questions.clone(), self.lookups.clone());
         let timeout_reason = Arc::new(Mutex::new(None));
         let shared = Arc::clone(&timeout_reason);
         let on_step = move |reason: &str| *locked(&shared) = Some(reason.to_owned());
@@ -181,7 +183,8 @@ impl Transport {
                 }
                 None => None,
             };
-            let connecting = target.connect_watched(&runtime, &newest, &lookups, &on_step);
+            let connecting =
+                target.connect_watched(&runtime, &newest, &questions, &lookups, &on_step);
             let (stream, rotation, moved) = connecting.await?;
             Ok((stream, rotation, moved, login))
         });

@@ -90,7 +90,7 @@ pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
     guarded(|| {
         info!(%error, "a sentinel can't be used");
         if was_last {
-            warn!(%error, "no sentinel can be used, so the client would miss a failover");
+            warn!(%error, "no sentinel can be used, so the client may miss a failover");
         }
     });
 }

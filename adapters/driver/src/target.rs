@@ -108,8 +108,8 @@ impl Target {
         &self,
         runtime: &Arc<dyn Runtime>,
     ) -> io::Result<(Box<dyn Stream>, Option<Address>)> {
-        let (newest, lookups) = Default::default();
-        let connecting = self.connect_watched(runtime, &newest, &lookups, &|_| ());
+        let (newest, open, lookups) = Default::default();
+        let connecting = self.connect_watched(runtime, &newest, &open, &lookups, &|_| ());
         let (stream, _, moved) = connecting.await?;
         Ok((stream, moved.map(|(primary, _)| primary)))
     }
@@ -120,6 +120,7 @@ impl Target {
         &self,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
+        open: &OpenQuestions,
         lookups: &Lookups,
         on_step: OnStep<'_>,
     ) -> io::Result<(Box<dyn Stream>, Rotation, Option<Moved>)> {
@@ -130,7 +131,9 @@ impl Target {
             }
             Self::Watched(sentinels) => sentinels,
         };
-        let mut watch = sentinels.find(runtime, newest, lookups, on_step).await?;
+        let mut watch = sentinels
+            .find(runtime, newest, open, lookups, on_step)
+            .await?;
         let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
         let sentinel = watch.named_by.clone();
         log::guarded(
@@ -186,8 +189,38 @@ impl fmt::Display for Sentinels {
     }
 }
 
-/// What the sentinels say, with the position of each one in [`Sentinels::sentinels`]. It never ends.
-type Answers = SelectAll<BoxStream<'static, (usize, io::Result<NamedPrimary>)>>;
+/// What one sentinel says, with its position in [`Sentinels::sentinels`]. It never ends.
+type AnswersOfOne = BoxStream<'static, (usize, io::Result<NamedPrimary>)>;
+
+/// What all sentinels say.
+type Answers = SelectAll<AnswersOfOne>;
+
+/// The sentinels that have neither answered their first question nor failed, by position. If an attempt to connect fails, the next
+/// one goes on with these questions. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
+#[derive(Clone, Default)]
+pub(crate) struct OpenQuestions(Arc<Mutex<BTreeMap<usize, AnswersOfOne>>>);
+
+impl OpenQuestions {
+    /// Returns the answers of the sentinel at `place`. Uses `new` only if the sentinel has no open question.
+    fn resume_or(&self, place: usize, new: AnswersOfOne) -> AnswersOfOne {
+        locked(&self.0).entry(place).or_insert(new);
+        let open = Arc::clone(&self.0);
+        let mut answered: Option<AnswersOfOne> = None;
+        let poll = move |cx: &mut Context<'_>| {
+            if let Some(answers) = &mut answered {
+                return answers.poll_next_unpin(cx);
+            }
+            let mut open = locked(&open);
+            let Some(question) = open.get_mut(&place) else {
+                return Poll::Ready(None);
+            };
+            let answer = ready!(question.poll_next_unpin(cx));
+            answered = open.remove(&place);
+            Poll::Ready(answer)
+        };
+        stream::poll_fn(poll).boxed()
+    }
+}
 
 /// A sentinel has named another primary with a lower epoch. It has missed a failover, or was set up anew.
 #[derive(Debug, thiserror::Error)]
@@ -213,12 +246,9 @@ pub(crate) struct PrimaryWatch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewestPrimary {
     answer: Arc<Mutex<Option<(NamedPrimary, Instant)>>>,
-    /// Until when the client waits for a majority, because it doubts what a minority has named. With a short connect timeout,
+    /// Until when the client waits for a majority, because a minority has named another primary. With a short connect timeout,
     /// that takes several attempts.
     doubt_ends: Arc<Mutex<Option<Instant>>>,
-    /// Since when the client has asked each sentinel that has neither answered nor failed. An attempt that fails quickly drops its
-    /// open questions, so the next attempt must know of them.
-    unanswered: Arc<Mutex<BTreeMap<usize, Instant>>>,
 }
 
 impl NewestPrimary {
@@ -263,8 +293,10 @@ impl Sentinels {
     /// # Errors
     /// No sentinel knows the primary.
     pub async fn primary(self: &Arc<Self>, runtime: &Arc<dyn Runtime>) -> io::Result<Address> {
-        let (newest, lookups) = Default::default();
-        let watch = self.find(runtime, &newest, &lookups, &|_| ()).await?;
+        let (newest, open, lookups) = Default::default();
+        let watch = self
+            .find(runtime, &newest, &open, &lookups, &|_| ())
+            .await?;
         Ok(Address::new(&watch.primary.endpoint, self.tls.clone()))
     }
 
@@ -276,6 +308,7 @@ impl Sentinels {
         self: &Arc<Self>,
         runtime: &Arc<dyn Runtime>,
         newest: &NewestPrimary,
+        open: &OpenQuestions,
         lookups: &Lookups,
         on_step: OnStep<'_>,
     ) -> io::Result<PrimaryWatch> {
@@ -294,14 +327,10 @@ impl Sentinels {
                 rotation: Rotation::default(),
                 asks_at: runtime.now(),
             };
-            let now = runtime.now();
-            locked(&newest.unanswered).entry(place).or_insert(now);
             let next = move |mut listener: SentinelListener| async move {
-                let answer = listener.next().await;
-                locked(&listener.newest.unanswered).remove(&place);
-                Some(((place, answer), listener))
+                Some(((place, listener.next().await), listener))
             };
-            stream::unfold(listener, next).boxed()
+            open.resume_or(place, stream::unfold(listener, next).boxed())
         };
         // a sentinel that is named twice must not have two votes
         let all = || self.sentinels.iter().enumerate();
@@ -339,8 +368,6 @@ impl Sentinels {
         let count = answers.len();
         let (mut said, mut alarm) = (BTreeMap::new(), Alarm::default());
         let mut deadline: Option<Instant> = None;
-        let oldest = locked(&newest.unanswered).values().min().copied();
-        let keeps_failing = oldest.is_some_and(|it| it + PATIENCE <= runtime.now());
         poll_fn(|cx| {
             while let Poll::Ready(Some((place, answer))) = answers.poll_next_unpin(cx) {
                 said.insert(place, answer);
@@ -360,10 +387,9 @@ impl Sentinels {
             }
             reasons.insert(0, late);
             on_step(&reasons.join("; "));
-            // Wait longer if only a minority names another primary, or one that keeps failing. That minority may be stale, and
-            // the majority may be slow.
+            // If only a minority names another primary, wait longer. That minority may be stale, and the majority may be slow.
             if let Some((_, best)) = best(&named)
-                && (keeps_failing || newest.endpoint().is_some_and(|it| it != best.endpoint))
+                && newest.endpoint().is_some_and(|it| it != best.endpoint)
                 && 2 * rank(best, &named).votes <= count
             {
                 let end = *locked(&newest.doubt_ends).get_or_insert(runtime.now() + PATIENCE);
@@ -372,9 +398,7 @@ impl Sentinels {
             deadline.map_or(Poll::Pending, |at| alarm.poll(cx, runtime, at))
         })
         .await;
-        if locked(&newest.doubt_ends).take().is_some() {
-            locked(&newest.unanswered).clear();
-        }
+        *locked(&newest.doubt_ends) = None;
         said
     }
 }
@@ -495,7 +519,7 @@ struct SentinelListener {
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
-    /// The former connection, until the sentinel answers on a new one. It may still report a failover.
+    /// A connection that has been quiet, until the sentinel answers on a new one. It may still report a failover.
     fallback: Option<(SentinelConnection, Endpoint)>,
     /// Set while the listener waits for an answer. So a frozen sentinel counts as failed even if the listener is dropped first.
     rotation: Rotation,
@@ -612,8 +636,8 @@ impl SentinelListener {
     }
 }
 
-/// Ready when the connection reports another primary than the one beside it. Closes the connection if it fails or reports
-/// anything else.
+/// Ready when the sentinel reports another primary than the one that it has named before. Closes the connection if it fails, or if
+/// the sentinel reports the same primary.
 fn poll_failover(
     open: &mut Option<(SentinelConnection, Endpoint)>,
     cx: &mut Context<'_>,

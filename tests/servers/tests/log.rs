@@ -247,7 +247,7 @@ fn sentinels_that_all_refuse_the_client_are_reported_once() {
     let url = format!("redis+sentinel://{first}/orders?sentinel={second}");
     let client = logging_client(vec![url]);
     block_on(client.ready(Duration::from_secs(10))).unwrap();
-    let warnings = || lines_with(&["WARN", "would miss a failover"]).len();
+    let warnings = || lines_with(&["WARN", "may miss a failover"]).len();
     for (sentinel, name, expected) in [(&sentinels[0], first, 0), (&sentinels[1], second, 1)] {
         let mut admin = Connection::to(sentinel);
         admin.order(&["ACL", "SETUSER", "default", ">new"]);

@@ -279,25 +279,22 @@ fn a_client_waits_for_a_slow_sentinel_if_the_quick_one_names_a_replica() {
     });
 }
 
-/// The client has given up on the frozen sentinel during the first connection. So it must not wait 4 s for it before the second.
+/// A holder would lose its lock if the client waited 4 s for the frozen sentinel instead of trying the primary.
 #[test]
-fn a_frozen_sentinel_does_not_delay_the_successor_of_a_connection_that_worked() {
+fn a_frozen_sentinel_does_not_prolong_an_outage_of_the_primary() {
     let _turn = turn::take();
     let plain = Options::new();
     let primary = Server::start(&plain);
     let [good, frozen] = [(); 2].map(|()| sentinel_of(&primary, 1, &plain));
     frozen.pause();
+    primary.kill();
     let (first, second) = (good.address(), frozen.address());
     let client = client_of(&format!(
         "redis+sentinel://{first}/orders?sentinel={second}"
     ));
-    smol::block_on(lock_on(&client, &primary));
     thread::sleep(Duration::from_secs(5));
-    Connection::to(&primary).call(&["CLIENT", "KILL", "USER", "default"]);
-    let began = Instant::now();
-    smol::block_on(lock_on(&client, &primary));
-    let waited = began.elapsed();
-    assert!(waited < Duration::from_secs(3), "{waited:?}");
+    primary.restart();
+    smol::block_on(client.ready(Duration::from_secs(2))).unwrap();
 }
 
 /// Two sentinels of three name the new primary, and answer too late for a new connection. Their epoch is not higher than that of
