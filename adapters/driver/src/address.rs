@@ -98,16 +98,21 @@ pub(crate) async fn connect(
     on_step("the name server did not answer in time");
     let mut addresses = lookups.resolve(runtime, (host.clone(), port)).await?;
     on_step(TOO_LONG);
-    let failures = lookups.counter(address);
-    if let Some(count @ 1..) = failures.map(|it| it.load(Ordering::Relaxed)) {
+    let start = lookups.start(address);
+    let skipped = if let Some(index @ 1..) = start.map(|it| it.load(Ordering::Relaxed)) {
         // sorted, because the name server may rotate them too
         addresses.sort_unstable();
-        let first = count % addresses.len().max(1);
+        let first = index % addresses.len().max(1);
         addresses.rotate_left(first);
-    }
+        0
+    } else {
+        let is_before = |it: &&SocketAddr| Some(*it) < addresses.first();
+        addresses.iter().filter(is_before).count()
+    };
     let stream = race(&**runtime, addresses).await?;
     let rotation = Rotation {
-        failures: failures.cloned(),
+        start: start.cloned(),
+        skipped,
         has_failed: true,
     };
     let stream = match tls {
@@ -127,14 +132,18 @@ pub(crate) async fn connect(
 /// of the name. This does nothing unless the addresses of the name [rotate](Lookups::rotating).
 #[derive(Default)]
 pub(crate) struct Rotation {
-    failures: Option<Arc<AtomicUsize>>,
+    start: Option<Arc<AtomicUsize>>,
+    /// Until the first failure, the client keeps the order of the name server. This is how many addresses sort before its first one.
+    skipped: usize,
     pub(crate) has_failed: bool,
 }
 
 impl Drop for Rotation {
     fn drop(&mut self) {
-        if let Some(failures) = &self.failures {
-            failures.fetch_add(self.has_failed.into(), Ordering::Relaxed);
+        if let Some(start) = &self.start
+            && self.has_failed
+        {
+            start.fetch_add(self.skipped + 1, Ordering::Relaxed);
         }
     }
 }
@@ -147,8 +156,8 @@ const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 #[derive(Clone, Default)]
 pub(crate) struct Lookups {
     open: Arc<Mutex<BTreeMap<(String, u16), Lookup>>>,
-    /// Names for which any server will do, and how many connections to each have failed.
-    failures: Vec<(Address, Arc<AtomicUsize>)>,
+    /// Names for which any server will do, and at which of its sorted addresses each begins. That is 0 until a connection fails.
+    starts: Vec<(Address, Arc<AtomicUsize>)>,
 }
 
 struct Lookup {
@@ -162,16 +171,16 @@ impl Lookups {
     pub(crate) fn rotating(names: &[Address]) -> Self {
         Self {
             open: Arc::default(),
-            failures: names
+            starts: names
                 .iter()
                 .map(|it| (it.clone(), Arc::default()))
                 .collect(),
         }
     }
 
-    fn counter(&self, name: &Address) -> Option<&Arc<AtomicUsize>> {
-        let (_, failures) = self.failures.iter().find(|(it, _)| it == name)?;
-        Some(failures)
+    fn start(&self, name: &Address) -> Option<&Arc<AtomicUsize>> {
+        let (_, start) = self.starts.iter().find(|(it, _)| it == name)?;
+        Some(start)
     }
 
     /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.

@@ -22,7 +22,7 @@ use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
-use quorlock_tests::proxy::{Cut, Proxy};
+use quorlock_tests::proxy::{Cut, Link, Proxy};
 use quorlock_tests::servers::{Make, Options, Server};
 use quorlock_tokio::TokioRuntime;
 
@@ -289,6 +289,27 @@ fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
         drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
     }
     block_on(single.ready(Duration::from_secs(1))).unwrap_err();
+}
+
+/// After a failure, the client sorts the addresses. That must not bring the frozen one to the front again.
+#[test]
+fn a_frozen_seed_is_tried_once_in_any_order_of_the_addresses() {
+    let seed = Server::start(&Options::new().with_line("cluster-enabled yes"));
+    for is_reversed in [false, true] {
+        let mut proxies = [(); 2].map(|()| Proxy::start(seed.address()));
+        proxies.sort_by_key(Proxy::address);
+        proxies.rotate_left(is_reversed.into());
+        let [frozen, healthy] = &proxies;
+        frozen.switch_both(Link::Stall);
+        let builder = with_names(Duration::ZERO, &[frozen.address(), healthy.address()]);
+        let builder = builder.timing(Timing {
+            connect_timeout: Duration::from_millis(700),
+            ..Timing::DEFAULT
+        });
+        let _client = builder.cluster(["many"]).unwrap().build().unwrap();
+        wait_until("the healthy address", || healthy.accepted() > 0);
+        assert_eq!(frozen.accepted(), 1, "reversed: {is_reversed}");
+    }
 }
 
 #[test]
