@@ -326,9 +326,10 @@ fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| {
-        // The user may have given the key itself as the path, as PEM text or in base64. The error must not show it.
+        // The user may have given the key itself as the path, as PEM text or in base64, maybe with quotes or escapes. The error
+        // must not show it.
         let text = path.to_string_lossy();
-        let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"+/= \r\n".contains(&it);
+        let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"+/= \t\r\n\\\"'".contains(&it);
         let is_base64 = text.len() >= 64 && path.is_relative() && text.bytes().all(is_allowed);
         if is_base64 || text.contains("-----BEGIN ") {
             return TlsError::TextForFile;
@@ -599,13 +600,17 @@ mod tests {
         }
     }
 
-    /// Kubernetes stores the PEM text in base64. Some other stores keep only the lines between BEGIN and END.
+    /// Kubernetes stores the PEM text in base64. Some other stores keep only the lines between BEGIN and END. An
+    /// environment file may keep the quotes, or the escapes of the line breaks.
     #[test]
     fn errors_do_not_show_a_key_in_place_of_a_path() {
         for (start, lines) in [
             ("-----BEGIN PRIVATE KEY-----", 1),
             ("LS0tLS1CRUdJTiBQ", 8),
             ("MC4CAQAwBQYDK2Vw", 6),
+            ("\"LS0tLS1CRUdJTiBQ", 8),
+            ("'LS0tLS1CRUdJTiBQ", 8),
+            (r"MC4CAQAwBQYDK2Vw\n", 6),
         ] {
             let error = read(&format!("{start}{}", "secret/+".repeat(lines)).into());
             assert!(matches!(error, Err(TlsError::TextForFile)), "{error:?}");
