@@ -480,7 +480,7 @@ pub struct NodeWatch {
 impl NodeWatch {
     /// Waits for a change, and returns the state of all nodes. The first call returns at once if there was a change before
     /// it. Changes in quick succession may be reported together. `None` if the client is closed and there is no change to
-    /// report.
+    /// report. Unlike [`Client::nodes`], a report after the close shows the nodes as they were before it.
     pub async fn changed(&mut self) -> Option<Vec<NodeStatus>> {
         let told = self.told;
         let news = self.client.changes.wait(move |changes| {
