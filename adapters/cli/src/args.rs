@@ -102,7 +102,12 @@ impl Cli {
             let read = Self::from_arg_matches_mut(&mut matches)?;
             read.normalize(&line).map_err(refusal)
         });
-        read.map_err(|error| error.format(&mut command))
+        read.map_err(|error| {
+            // shows the usage of the subcommand
+            command.build();
+            let used = line.get(1).and_then(|name| command.find_subcommand(name));
+            error.format(&mut used.unwrap_or(&command).clone())
+        })
     }
 
     /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
@@ -989,6 +994,14 @@ pub(crate) mod tests {
             let message = parse(arguments).unwrap_err();
             assert!(message.contains(words), "{arguments:?} said: {message}");
         }
+    }
+
+    #[test]
+    fn an_error_shows_the_usage_of_its_subcommand() {
+        let line = ["quorlock", "run", "--embedded", "1", "key"].map(OsString::from);
+        let message = Cli::read(line).unwrap_err().to_string();
+        assert!(message.contains("CMD is missing"), "{message}");
+        assert!(message.contains("Usage: quorlock run "), "{message}");
     }
 
     #[test]
