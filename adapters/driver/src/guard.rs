@@ -491,7 +491,8 @@ pub struct Release {
     /// The conclusion from the answers of all nodes.
     pub verdict: Verdict<Instant>,
     /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, they have lost it, or
-    /// [`close`](crate::Client::close) has released it. So another client may have had the lock during your work.
+    /// [`close`](crate::Client::close) has released it. So another client may have had the lock during your work. If you
+    /// release just after [`LostCause::Expired`], a single node without the key may set it, because the client does not wait for all.
     pub lost: Option<Lost>,
     /// The error replies of servers, by the name of the node. After a temporary error, the client may send the release again.
     pub errors: Vec<(String, ServerError)>,
