@@ -203,9 +203,19 @@ fn general(command: Command, rounds: u32) {
     });
 }
 
+/// A buffer that begins far enough from the end of a page. A command that crosses into the next page costs about 13 ns more on
+/// some processors, and it would depend on the allocator which command does.
+fn buffer<B: AsRef<[u8]>>(with_capacity: fn(usize) -> B) -> B {
+    const PAGE: usize = 4096;
+    // the buffers live at the same time, so each has another address
+    let buffers = [PAGE + PAGE / 4; 4].map(with_capacity);
+    let offset = |it: &B| it.as_ref().as_ptr().addr() % PAGE;
+    buffers.into_iter().min_by_key(offset).expect("a buffer")
+}
+
 /// Clears a buffer, calls `command` with it and uses the result, again and again.
 fn repeated(rounds: u32, mut command: impl FnMut(&mut BytesMut)) {
-    let mut out = BytesMut::with_capacity(4096);
+    let mut out = buffer(BytesMut::with_capacity);
     for _ in 0..rounds * COMMANDS {
         out.clear();
         command(&mut out);
@@ -214,7 +224,7 @@ fn repeated(rounds: u32, mut command: impl FnMut(&mut BytesMut)) {
 }
 
 fn redis_rs(command: Command, rounds: u32) {
-    let mut out = Vec::with_capacity(4096);
+    let mut out = buffer(Vec::with_capacity);
     for _ in 0..rounds * COMMANDS {
         out.clear();
         let mut built = redis::Cmd::new();
