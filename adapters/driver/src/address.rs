@@ -133,7 +133,8 @@ pub(crate) async fn connect(
 #[derive(Default)]
 pub(crate) struct Rotation {
     start: Option<Arc<AtomicUsize>>,
-    /// Until the first failure, the client keeps the order of the name server. This is how many addresses sort before its first one.
+    /// Until the first failure, the client keeps the order of the name server. This is the position of the first
+    /// address in the sorted list.
     skipped: usize,
     pub(crate) has_failed: bool,
 }

@@ -50,6 +50,9 @@ const QUIET: Duration = Duration::from_secs(10);
 /// The client forgets the newest primary if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
+/// How long [`OpenQuestions`] wait for the next attempt to connect. Their [`PATIENCE`] runs out meanwhile, and some must be left.
+const KEPT: Duration = Duration::from_secs(3);
+
 /// The size of one read. An answer has a few hundred bytes.
 const CHUNK: usize = 1_024;
 
@@ -195,16 +198,30 @@ type AnswersOfOne = BoxStream<'static, (usize, io::Result<NamedPrimary>)>;
 /// What all sentinels say.
 type Answers = SelectAll<AnswersOfOne>;
 
-/// The sentinels that have neither answered their first question nor failed, by position. If an attempt to connect fails, the next
-/// one goes on with these questions. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
+/// The first questions that sentinels have not answered yet. If the named primary fails, the next attempt to connect goes on with
+/// them. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
 #[derive(Clone, Default)]
-pub(crate) struct OpenQuestions(Arc<Mutex<BTreeMap<usize, AnswersOfOne>>>);
+pub(crate) struct OpenQuestions {
+    by_place: Arc<Mutex<BTreeMap<usize, AnswersOfOne>>>,
+    /// When the last attempt found a primary; `None` if it found none.
+    found_at: Arc<Mutex<Option<Instant>>>,
+}
 
 impl OpenQuestions {
+    /// Drops the questions unless the last attempt has just found a primary. A new question may reach another address of a name.
+    fn begin_attempt(&self, now: Instant) {
+        if locked(&self.found_at)
+            .take()
+            .is_none_or(|at| at + KEPT < now)
+        {
+            locked(&self.by_place).clear();
+        }
+    }
+
     /// Returns the answers of the sentinel at `place`. Uses `new` only if the sentinel has no open question.
     fn resume_or(&self, place: usize, new: AnswersOfOne) -> AnswersOfOne {
-        locked(&self.0).entry(place).or_insert(new);
-        let open = Arc::clone(&self.0);
+        locked(&self.by_place).entry(place).or_insert(new);
+        let open = Arc::clone(&self.by_place);
         let mut answered: Option<AnswersOfOne> = None;
         let poll = move |cx: &mut Context<'_>| {
             if let Some(answers) = &mut answered {
@@ -315,6 +332,7 @@ impl Sentinels {
         if self.sentinels.is_empty() {
             return Err(io::Error::other("no sentinel is given"));
         }
+        open.begin_attempt(runtime.now());
         let listen = |(place, address): (usize, &Address)| {
             let listener = SentinelListener {
                 sentinels: Arc::clone(self),
@@ -347,6 +365,7 @@ impl Sentinels {
             return Err(io::Error::other(errors(&said).join("; ")));
         };
         newest.choose(primary);
+        *locked(&open.found_at) = Some(runtime.now());
         Ok(PrimaryWatch {
             primary: primary.clone(),
             named_by: named_by.clone(),
@@ -710,6 +729,25 @@ mod tests {
             let now = start + Duration::from_secs(second);
             let checked = newest.check(NamedPrimary { endpoint, epoch }, now);
             assert_eq!(checked.is_ok(), counts, "after {second} s");
+        }
+    }
+
+    /// An old question would time out at once, and a healthy sentinel would count as failed.
+    #[test]
+    fn a_question_is_resumed_only_soon_after_a_primary_was_found() {
+        let start = Instant::now();
+        for (found_at, second, is_resumed) in [
+            (Some(start), 2, true),
+            (Some(start), 5, false),
+            (None, 0, false),
+        ] {
+            let open = OpenQuestions::default();
+            drop(open.resume_or(0, stream::pending().boxed()));
+            *locked(&open.found_at) = found_at;
+            open.begin_attempt(start + Duration::from_secs(second));
+            let new = stream::iter([(0, Err(io::Error::other("new")))]).boxed();
+            let answer = open.resume_or(0, new).next().now_or_never();
+            assert_eq!(answer.is_none(), is_resumed, "after {second} s");
         }
     }
 

@@ -285,6 +285,8 @@ fn a_frozen_seed_or_sentinel_does_not_hide_the_other_addresses_of_its_name() {
         builder(&sentinel).nodes(["redis+sentinel://many/orders"]),
     ]
     .map(|builder| builder.unwrap().build().unwrap());
+    // the timeout for the connection also ends the question to the frozen sentinel, which would have 4 s
+    block_on(watched.ready(Duration::from_secs(3))).unwrap();
     for client in [cluster, watched] {
         drop(block_on(client.lock("key").acquire_within(PATIENCE / 3)).unwrap());
     }
