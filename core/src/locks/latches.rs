@@ -86,8 +86,19 @@ impl Latches {
             } else if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
                 locks.acquiring(next, |lock| lock.pause_until(at));
+            } else if self.waits_for_round(locks, next) && cx.random.next().is_multiple_of(one_in) {
+                // Locks that lose all their rounds release nothing. They could keep one of the waiter's latches busy at all times.
+                self.take(locks, next, true);
+                let at = cx.head_start().max(cx.now + cx.round_took * 2);
+                locks.acquiring(next, |lock| lock.pause_until(at));
             }
         }
+    }
+
+    /// Whether a lock waits for a latch of a lock that holds no keys. That latch is free after a round, unless the round wins.
+    fn waits_for_round(&self, locks: &Table, id: Id) -> bool {
+        let blocker = self.blocker(locks, id);
+        blocker.is_some_and(|(_, other)| locks.get(*other).lease.is_none())
     }
 
     /// The oldest or `newest` waiter of a key whose latch is free.

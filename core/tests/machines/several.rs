@@ -585,6 +585,34 @@ fn waiters_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
     );
 }
 
+/// As above, but each of the two keys has such waiters. So their latches are never free at the same time.
+#[test]
+fn two_crowds_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
+    let mut world = World::new(1);
+    for count in 0..60 {
+        let free = if count % 2 == 0 { "a" } else { "b" };
+        let request = AcquireRequest {
+            keys: Keys::new([free.to_owned(), format!("held{count}")]).unwrap(),
+            ..World::request(Wait::Forever)
+        };
+        world.set.acquire(world.now, request).unwrap();
+    }
+    world.now += millis(1);
+    world.acquire_all(BOTH, Wait::Forever);
+    for _ in 0..500 {
+        world.set.handle_timeout(world.now);
+        let acquires: Vec<_> = core::iter::from_fn(|| world.next_command()).collect();
+        if acquires.iter().any(|it| *it.keys == ["a", "b"]) {
+            return;
+        }
+        world.now += millis(10);
+        for acquire in &acquires {
+            world.answer(0, acquire, held(500));
+        }
+    }
+    panic!("the lock has had no round in 5 s");
+}
+
 /// If the latch waiters of several clients asked one after the other without a pause, they would split the vote again and again.
 #[test]
 fn after_a_round_that_a_rival_has_won_the_next_latch_waiter_pauses() {
