@@ -220,7 +220,8 @@ pub(super) struct Facts {
     /// Votes that make a quorum.
     pub(super) needed: usize,
     /// Nodes that still have a key of the lock under its owner. This includes nodes that are down. It excludes nodes that
-    /// restarted a short time ago, because a deleted key may be in their old data, until it expires.
+    /// restarted a short time ago, because a deleted key may be in their old data, until it expires. It also excludes nodes
+    /// that forbid `CLIENT KILL` and have executed a late acquire after the release; see [`Verdict::Verified`].
     pub(super) holding: usize,
     /// The client had reported the loss before.
     pub(super) lost: bool,

@@ -183,11 +183,14 @@ impl World<'_> {
             .iter()
             .filter(|node| marked.is_some_and(|it| self.rounds.never_had_key(it, node.index())))
             .collect();
+        let overtaken = owner.map_or(0, |it| self.rounds.overtaken(it));
         let holds = |server: &&Server| {
             let mut keys = wanted.operation.keys();
             let held =
                 keys.any(|key| self.decides(server, key) && server.holder(self.now, key) == owner);
-            held && !server.may_have_old_keys(self.now)
+            let is_late =
+                overtaken >> server.number & 1 == 1 && server.forbidden.contains(&"client|kill");
+            held && !is_late && !server.may_have_old_keys(self.now)
         };
         let facts = Facts {
             needed: self.plan.settings.needed(self.servers.len()),

@@ -13,6 +13,8 @@ struct Round {
     open: u64,
     /// Nodes that have executed a release.
     released: u64,
+    /// Nodes that have set the key after they had executed a release.
+    overtaken: u64,
     granted: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
     young: u64,
@@ -108,6 +110,7 @@ impl Rounds {
             round.open &= !bit;
         } else if round.released & bit != 0 {
             // the release has overtaken the acquire, so the node needs another one
+            round.overtaken |= bit;
             round.open |= bit;
         }
         if granted && round.granted & bit == 0 {
@@ -140,6 +143,11 @@ impl Rounds {
     /// Whether this node has never had the key of this owner. False in a cluster, where keys move.
     pub(super) fn never_had_key(&mut self, owner: OwnerName, node: usize) -> bool {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
+    }
+
+    /// The nodes that have set the key of this owner after its release, one bit for each.
+    pub(super) fn overtaken(&mut self, owner: OwnerName) -> u64 {
+        self.of(owner).overtaken
     }
 
     /// A client has detached the lock of this owner.
