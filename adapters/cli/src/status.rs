@@ -267,10 +267,8 @@ async fn probe_nodes(
 
 /// Warns if the sentinels of the node `name` disagree, or if some of them do not work.
 fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
-    if answers.iter().all(|(_, answer)| answer.is_err()) {
-        // the line of the node says why
-        return;
-    }
+    // if none works, the line of the node has their errors, but it does not name the silent ones
+    let has_none = answers.iter().all(|(_, answer)| answer.is_err());
     let (mut primaries, mut named) = (HashSet::new(), Vec::new());
     for (sentinel, answer) in answers {
         match answer {
@@ -278,6 +276,7 @@ fn complain_of_sentinels(name: &str, answers: &[SentinelAnswer]) {
                 primaries.insert(primary.to_string());
                 named.push(format!("{sentinel} names {primary}"));
             }
+            Err(error) if has_none && error.kind() != io::ErrorKind::TimedOut => {}
             Err(error) => complain(format_args!("node {name}: {error}")),
         }
     }

@@ -115,6 +115,14 @@ fn status_names_the_sentinels_that_do_not_work() {
     // now these sentinels are the reason why no failover comes
     watched.primary.kill();
     check(69);
+    // now no sentinel answers
+    watched.sentinels[2].pause();
+    let told = status();
+    for it in &watched.sentinels {
+        let words = format!("sentinel {}:", it.address());
+        let count = told.stdout.matches(&words).count() + told.stderr.matches(&words).count();
+        assert_eq!(count, 1, "{}{}", told.stdout, told.stderr);
+    }
 }
 
 /// Each connection waits a second for the frozen sentinels. So the probe for a full node must start as soon as the node votes.
