@@ -5,6 +5,7 @@
 //! latches up. So there is no deadlock, and a waiter for a held key does not hold up the waiters for its other keys.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
 
 use bytes::Bytes;
 
@@ -13,6 +14,9 @@ use crate::lock::acquire::Acquisition;
 use crate::lock::context::Context;
 use crate::time::Instant;
 use crate::util::slab::Id;
+
+/// The longest time that a waiter reserves latches for the rounds of other locks. The last round may have been unusually slow.
+const LONGEST_RESERVATION: Duration = Duration::from_secs(1);
 
 /// The latches of the keys of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -53,7 +57,13 @@ impl Latches {
     /// Frees the latches of a lock, and ends its wait for latches. Gives the freed latches to waiters that can use them, usually
     /// the oldest. It only sets the timers of these waiters and starts no round, so the release of this lock is sent first, and
     /// there is no recursion.
-    pub(super) fn pass(&mut self, locks: &mut Table, cx: &mut Context, id: Id) {
+    pub(super) fn pass(
+        &mut self,
+        locks: &mut Table,
+        cx: &mut Context,
+        id: Id,
+        has_lost_round: bool,
+    ) {
         let found = locks.get(id);
         let Some(keys) = found.keys().filter(|keys| keys.are_several()).cloned() else {
             return;
@@ -86,19 +96,25 @@ impl Latches {
             } else if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
                 locks.acquiring(next, |lock| lock.pause_until(at));
-            } else if self.waits_for_round(locks, next) && cx.random.next().is_multiple_of(one_in) {
-                // Locks that lose all their rounds release nothing. They could keep one of the waiter's latches busy at all times.
+            } else if has_lost_round
+                && !self.waits_for_holder(locks, next)
+                && cx.random.next().is_multiple_of(one_in)
+            {
+                // Locks that lose all their rounds could keep one of this waiter's latches busy at all times. So it reserves
+                // until their rounds end. The end of a reservation must not begin another, or two waiters would take turns.
                 self.take(locks, next, true);
-                let at = cx.head_start().max(cx.now + cx.round_took * 2);
+                let rounds_end = cx.now + (cx.round_took * 2).min(LONGEST_RESERVATION);
+                let at = cx.head_start().max(rounds_end);
                 locks.acquiring(next, |lock| lock.pause_until(at));
             }
         }
     }
 
-    /// Whether a lock waits for a latch of a lock that holds no keys. That latch is free after a round, unless the round wins.
-    fn waits_for_round(&self, locks: &Table, id: Id) -> bool {
-        let blocker = self.blocker(locks, id);
-        blocker.is_some_and(|(_, other)| locks.get(*other).lease.is_none())
+    /// Whether a held lock has the latch of a key that this waiter wants.
+    fn waits_for_holder(&self, locks: &Table, id: Id) -> bool {
+        let keys = locks.get(id).keys().into_iter().flat_map(|it| it.iter());
+        keys.filter_map(|key| self.taken.get(key))
+            .any(|other| locks.get(*other).lease.is_some())
     }
 
     /// The oldest or `newest` waiter of a key whose latch is free.

@@ -569,7 +569,7 @@ impl Locks {
             Lock::Acquiring(_) | Lock::Lost(_) => None,
         })??;
         if !is_held {
-            self.latches.pass(&mut self.table, &mut self.cx, id);
+            self.latches.pass(&mut self.table, &mut self.cx, id, false);
             if let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
                 self.call_next(queue, None);
             }
@@ -634,7 +634,7 @@ impl Locks {
                         .on_granted(&self.table, &self.cx, queue, contention, waited);
                 }
             }
-            Next::Paused => self.latches.pass(&mut self.table, &mut self.cx, id),
+            Next::Paused => self.latches.pass(&mut self.table, &mut self.cx, id, true),
             Next::Stay => {}
             // The next round sees all earlier releases. Messages report the later ones.
             Next::Subscribe(reason) => {
@@ -647,7 +647,7 @@ impl Locks {
             Next::TakeLatches => {
                 if self.latches.blocker(&self.table, id).is_some() {
                     // the lock may have reserved some latches
-                    self.latches.pass(&mut self.table, &mut self.cx, id);
+                    self.latches.pass(&mut self.table, &mut self.cx, id, false);
                 }
                 if self.latches.take(&self.table, id, false) {
                     self.acquiring(id, Acquisition::ask_nodes);
@@ -707,7 +707,7 @@ impl Locks {
             self.cx.give_up_places(keys, places);
         }
         if keys.are_several() {
-            self.latches.pass(&mut self.table, &mut self.cx, id);
+            self.latches.pass(&mut self.table, &mut self.cx, id, false);
             self.queues.unsubscribe(&self.table, &self.cx, id);
         }
         let free = queue.and_then(|_| self.queues.leave(&mut self.table, &self.cx, id));

@@ -613,6 +613,28 @@ fn two_crowds_that_lose_round_after_round_do_not_starve_a_lock_of_free_keys() {
     panic!("the lock has had no round in 5 s");
 }
 
+/// If the end of one reservation began the next, two waiters would pass a latch to each other without end.
+#[test]
+fn waiters_do_not_reserve_a_latch_in_turns_while_a_round_blocks_them() {
+    let mut world = World::with(&Config {
+        max_handovers: 0,
+        ..config(1)
+    });
+    world.acquire_all(&["x", "y"], Wait::Forever);
+    let blocking = world.command(Operation::Acquire);
+    world.acquire_all(&["a", "z"], Wait::Until(at(5)));
+    world.acquire_all(&["a", "x"], Wait::Forever);
+    world.acquire_all(&["a", "w", "x"], Wait::Forever);
+    while world.next_command().is_some() {}
+    world.now = at(5);
+    world.set.handle_timeout(world.now);
+    failure(world.event());
+    while world.next_command().is_some() {}
+    world.answer(0, &blocking, held(TTL / 2));
+    assert!(asks_by(&mut world, 5));
+    assert_eq!(*world.last.unwrap().keys, ["a", "x"]);
+}
+
 /// If the latch waiters of several clients asked one after the other without a pause, they would split the vote again and again.
 #[test]
 fn after_a_round_that_a_rival_has_won_the_next_latch_waiter_pauses() {
