@@ -267,6 +267,9 @@ impl World<'_> {
                 let young = server.is_young(self.now);
                 let taken = (granted, executed.has_key);
                 self.rounds.answered(node, owner, taken, young);
+                if granted && late {
+                    self.rounds.granted_late(node, owner);
+                }
             }
             if executed.code.is_some() {
                 self.rounds.executed(node, &request);

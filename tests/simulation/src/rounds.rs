@@ -13,7 +13,7 @@ struct Round {
     open: u64,
     /// Nodes that have executed a release.
     released: u64,
-    /// Nodes that have set the key after they had executed a release.
+    /// Nodes that have set the key after a release, for a connection that had ended.
     overtaken: u64,
     granted: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
@@ -110,7 +110,6 @@ impl Rounds {
             round.open &= !bit;
         } else if round.released & bit != 0 {
             // the release has overtaken the acquire, so the node needs another one
-            round.overtaken |= bit;
             round.open |= bit;
         }
         if granted && round.granted & bit == 0 {
@@ -145,7 +144,13 @@ impl Rounds {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
     }
 
-    /// The nodes that have set the key of this owner after its release, one bit for each.
+    /// A node has granted an acquire of a connection that has ended.
+    pub(super) fn granted_late(&mut self, node: usize, owner: OwnerName) {
+        let round = self.of(owner);
+        round.overtaken |= round.released & (1 << node);
+    }
+
+    /// The nodes on which a late acquire has set the key of this owner after its release, one bit for each.
     pub(super) fn overtaken(&mut self, owner: OwnerName) -> u64 {
         self.of(owner).overtaken
     }
