@@ -123,6 +123,7 @@ impl Participant {
         config.replication = settings.replication;
         (config.drift.ppm, config.drift.margin) = settings.drift;
         config.max_ttl = Ttl::from_millis(ttl(settings.max_ttl));
+        config.max_handovers = settings.max_handovers.unwrap_or(config.max_handovers);
         config.timing = settings.timing;
         config.limits = settings.limits;
         if !settings.tokens {

@@ -64,6 +64,8 @@ pub struct Settings {
     pub drift: (u32, Duration),
     /// The longest lease, in whole milliseconds.
     pub max_ttl: Duration,
+    /// See [`Config::max_handovers`](quorlock_core::Config); `None` is its default.
+    pub max_handovers: Option<u32>,
     /// The timeouts and pauses of the clients.
     pub timing: Timing,
     /// The limits of the clients.
@@ -93,6 +95,7 @@ impl Settings {
         fenced: true,
         drift: (10_000, Duration::from_millis(2)),
         max_ttl: Duration::from_secs(1),
+        max_handovers: None,
         timing: Timing {
             connect_timeout: Duration::from_millis(500),
             reconnect: Backoff {

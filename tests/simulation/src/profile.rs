@@ -392,6 +392,8 @@ fn crowded(seed: u64) -> Plan {
     settings.keys = *pick(&mut random, &[3, 8, 8, 40]);
     settings.busy = Some(Duration::from_micros(*pick(&mut random, &[0, 500, 20_000])));
     settings.socket = *pick(&mut random, &[300, 3_000, usize::MAX]);
+    // with few handovers, waiters for several keys reserve their latches most of the time
+    settings.max_handovers = seed.is_multiple_of(3).then_some((seed % 2) as u32);
     // commands are joined only if nodes take plain ones, and if many of them succeed
     if let (true, Network::Varying(weather)) = (random.bool(), &mut plan.network) {
         (settings.forbidden, settings.limits) = (Settings::DEFAULT.forbidden, Limits::DEFAULT);
