@@ -50,7 +50,7 @@ const QUIET: Duration = Duration::from_secs(10);
 /// The client forgets the newest primary if no sentinel has named it for this long. Epochs start again if sentinels are set up anew.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
-/// How long [`OpenQuestions`] wait for the next attempt to connect. Their [`PATIENCE`] runs out meanwhile, and some must be left.
+/// How long [`OpenQuestions`] wait for the next attempt to connect. Their [`PATIENCE`] runs out meanwhile.
 const KEPT: Duration = Duration::from_secs(3);
 
 /// The size of one read. An answer has a few hundred bytes.
@@ -198,8 +198,8 @@ type AnswersOfOne = BoxStream<'static, (usize, io::Result<NamedPrimary>)>;
 /// What all sentinels say.
 type Answers = SelectAll<AnswersOfOne>;
 
-/// The first questions that sentinels have not answered yet. If the named primary fails, the next attempt to connect goes on with
-/// them. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
+/// The first question to each sentinel, until it is answered. If the named primary fails, the next attempt to connect goes on with
+/// these questions. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
 #[derive(Clone, Default)]
 pub(crate) struct OpenQuestions {
     by_place: Arc<Mutex<BTreeMap<usize, AnswersOfOne>>>,
@@ -208,7 +208,8 @@ pub(crate) struct OpenQuestions {
 }
 
 impl OpenQuestions {
-    /// Drops the questions unless the last attempt has just found a primary. A new question may reach another address of a name.
+    /// Drops the questions unless the last attempt has just found a primary. If it has found none, a new question may do better,
+    /// because it goes to the next address of the sentinel's name.
     fn begin_attempt(&self, now: Instant) {
         if locked(&self.found_at)
             .take()
