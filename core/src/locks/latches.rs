@@ -2,7 +2,8 @@
 //!
 //! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
 //! can't get all latches waits for them, and may *reserve* the free ones meanwhile. A lock that has lost a round gives its
-//! latches up. So there is no deadlock, and a waiter for a held key does not hold up the waiters for its other keys.
+//! latches up, and a reservation ends after a short time. So there is no deadlock, and a waiter for a held key does not hold up the
+//! waiters for its other keys.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
@@ -15,7 +16,7 @@ use crate::lock::context::Context;
 use crate::time::Instant;
 use crate::util::slab::Id;
 
-/// The longest time that a waiter reserves latches for the rounds of other locks. The last round may have been unusually slow.
+/// Limits how long a reservation waits for the round of another lock. The last round may have been unusually slow.
 const LONGEST_RESERVATION: Duration = Duration::from_secs(1);
 
 /// The latches of the keys of a client.
