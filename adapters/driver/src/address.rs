@@ -295,7 +295,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::{Task, Timer};
-    use crate::target::{NewestPrimary, OpenQuestions, Sentinels};
+    use crate::target::{AttemptHistory, Sentinels};
 
     /// A runtime for five ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
     /// connection is reported. 4 ignores the attempts of the first 700 ms, refuses them until 1.2 s, and then accepts them.
@@ -495,16 +495,9 @@ mod tests {
                 credentials: None,
                 tls: None,
             });
-            let (runtime, newest): (Arc<dyn Runtime>, _) =
-                (Arc::new(host), NewestPrimary::default());
+            let runtime: Arc<dyn Runtime> = Arc::new(host);
             let found = sentinels
-                .find(
-                    &runtime,
-                    &newest,
-                    &OpenQuestions::default(),
-                    &Lookups::default(),
-                    &|_| (),
-                )
+                .find(&runtime, &AttemptHistory::default(), &|_| ())
                 .now_or_never()
                 .unwrap();
             let error = found.err().unwrap().to_string();

@@ -17,7 +17,7 @@ use quorlock_core::{Backoff, Conn, Credentials, Output};
 use crate::address::{Lookups, Rotation};
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
-use crate::target::{Moved, NewestPrimary, OpenQuestions, Target};
+use crate::target::{AttemptHistory, Moved, Target};
 use crate::watched::locked;
 
 /// How many bytes are read from a node before the other nodes and tasks have their turn.
@@ -51,9 +51,7 @@ pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
     pub(crate) conn: Option<Conn>,
     target: Target,
-    newest: NewestPrimary,
-    questions: OpenQuestions,
-    lookups: Lookups,
+    history: AttemptHistory,
     /// The connection counts as failed until the server sends something. The TLS handshake is no answer, because a proxy may
     /// complete it for a server that is gone.
     rotation: Rotation,
@@ -132,9 +130,7 @@ impl Transport {
         Self {
             conn: None,
             target,
-            newest: NewestPrimary::default(),
-            questions: OpenQuestions::default(),
-            lookups,
+            history: AttemptHistory::new(lookups),
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
@@ -170,8 +166,7 @@ impl Transport {
         self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();
         let runtime = Arc::clone(runtime);
-        let (target, newest) = (self.target.clone(), self.newest.clone());
-        let (questions, lookups) = (self.questions.clone(), self.lookups.clone());
+        let (target, history) = (self.target.clone(), self.history.clone());
         let timeout_reason = Arc::new(Mutex::new(None));
         let shared = Arc::clone(&timeout_reason);
         let on_step = move |reason: &str| *locked(&shared) = Some(reason.to_owned());
@@ -183,8 +178,7 @@ impl Transport {
                 }
                 None => None,
             };
-            let connecting =
-                target.connect_watched(&runtime, &newest, &questions, &lookups, &on_step);
+            let connecting = target.connect_watched(&runtime, &history, &on_step);
             let (stream, rotation, moved) = connecting.await?;
             Ok((stream, rotation, moved, login))
         });

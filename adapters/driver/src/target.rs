@@ -77,6 +77,23 @@ pub enum Target {
 /// The address that sentinels have named, and a future that is ready when the node has moved to another one.
 pub(crate) type Moved = (Address, BoxFuture<'static, io::Error>);
 
+/// What an attempt to connect to a node takes over from the earlier attempts. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct AttemptHistory {
+    newest: NewestPrimary,
+    open: OpenQuestions,
+    lookups: Lookups,
+}
+
+impl AttemptHistory {
+    pub(crate) fn new(lookups: Lookups) -> Self {
+        Self {
+            lookups,
+            ..Self::default()
+        }
+    }
+}
+
 impl Target {
     /// Replaces the TLS settings of all addresses that use TLS.
     pub(crate) fn set_tls(&mut self, settings: &Tls) {
@@ -111,8 +128,8 @@ impl Target {
         &self,
         runtime: &Arc<dyn Runtime>,
     ) -> io::Result<(Box<dyn Stream>, Option<Address>)> {
-        let (newest, open, lookups) = Default::default();
-        let connecting = self.connect_watched(runtime, &newest, &open, &lookups, &|_| ());
+        let history = AttemptHistory::default();
+        let connecting = self.connect_watched(runtime, &history, &|_| ());
         let (stream, _, moved) = connecting.await?;
         Ok((stream, moved.map(|(primary, _)| primary)))
     }
@@ -122,11 +139,10 @@ impl Target {
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
-        newest: &NewestPrimary,
-        open: &OpenQuestions,
-        lookups: &Lookups,
+        history: &AttemptHistory,
         on_step: OnStep<'_>,
     ) -> io::Result<(Box<dyn Stream>, Rotation, Option<Moved>)> {
+        let lookups = &history.lookups;
         let sentinels = match self {
             Self::Fixed(at) => {
                 let (stream, rotation) = connect(runtime, lookups, at, CHANGE_URL, on_step).await?;
@@ -134,9 +150,7 @@ impl Target {
             }
             Self::Watched(sentinels) => sentinels,
         };
-        let mut watch = sentinels
-            .find(runtime, newest, open, lookups, on_step)
-            .await?;
+        let mut watch = sentinels.find(runtime, history, on_step).await?;
         let primary = Address::new(&watch.primary.endpoint, sentinels.tls.clone());
         let sentinel = watch.named_by.clone();
         log::guarded(
@@ -201,7 +215,7 @@ type Answers = SelectAll<AnswersOfOne>;
 /// The first question to each sentinel, until it is answered. If the named primary fails, the next attempt to connect goes on with
 /// these questions. Otherwise the client would never hear a slow sentinel while a quick one names a dead primary.
 #[derive(Clone, Default)]
-pub(crate) struct OpenQuestions {
+struct OpenQuestions {
     by_place: Arc<Mutex<BTreeMap<usize, AnswersOfOne>>>,
     /// When the last attempt found a primary; `None` if it found none.
     found_at: Arc<Mutex<Option<Instant>>>,
@@ -262,7 +276,7 @@ pub(crate) struct PrimaryWatch {
 /// chosen last. It outlasts connections, so that a client does not return to an old primary only because a stale sentinel answers
 /// first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NewestPrimary {
+struct NewestPrimary {
     answer: Arc<Mutex<Option<(NamedPrimary, Instant)>>>,
     /// Until when the client waits for a majority, because a minority has named another primary. With a short connect timeout,
     /// that takes several attempts.
@@ -311,10 +325,8 @@ impl Sentinels {
     /// # Errors
     /// No sentinel knows the primary.
     pub async fn primary(self: &Arc<Self>, runtime: &Arc<dyn Runtime>) -> io::Result<Address> {
-        let (newest, open, lookups) = Default::default();
-        let watch = self
-            .find(runtime, &newest, &open, &lookups, &|_| ())
-            .await?;
+        let history = AttemptHistory::default();
+        let watch = self.find(runtime, &history, &|_| ()).await?;
         Ok(Address::new(&watch.primary.endpoint, self.tls.clone()))
     }
 
@@ -325,14 +337,17 @@ impl Sentinels {
     pub(crate) async fn find(
         self: &Arc<Self>,
         runtime: &Arc<dyn Runtime>,
-        newest: &NewestPrimary,
-        open: &OpenQuestions,
-        lookups: &Lookups,
+        history: &AttemptHistory,
         on_step: OnStep<'_>,
     ) -> io::Result<PrimaryWatch> {
         if self.sentinels.is_empty() {
             return Err(io::Error::other("no sentinel is given"));
         }
+        let AttemptHistory {
+            newest,
+            open,
+            lookups,
+        } = history;
         open.begin_attempt(runtime.now());
         let listen = |(place, address): (usize, &Address)| {
             let listener = SentinelListener {
