@@ -5,13 +5,15 @@
 use core::pin::{Pin, pin};
 use core::task::{Context, Poll, ready};
 use core::{future::poll_fn, net::SocketAddr, panic::AssertUnwindSafe};
-use std::{io, panic::catch_unwind, sync::Arc, sync::mpsc, thread, time::Instant};
+use std::io::{self, Read};
+use std::{panic::catch_unwind, sync::Arc, sync::mpsc, thread, time::Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 pub use quorlock_driver::*;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::runtime::{self, Handle};
+use tokio::runtime::{self, Handle, RuntimeFlavor::MultiThread};
 use tokio::sync::oneshot;
 use tokio::task::{coop::unconstrained, yield_now};
 use tokio::time::{self, Sleep, sleep_until};
@@ -155,11 +157,24 @@ impl Timer for TokioTimer {
 
 struct TokioStream<S>(S);
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S> {
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for TokioStream<S>
+where
+    for<'a> SockRef<'a>: From<&'a S>,
+{
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let mut buffer = ReadBuf::new(buffer);
-        ready!(Pin::new(&mut self.0).poll_read(cx, &mut buffer))?;
-        Poll::Ready(Ok(buffer.filled().len()))
+        let mut read = ReadBuf::new(buffer);
+        if Pin::new(&mut self.0).poll_read(cx, &mut read)?.is_ready() {
+            return Poll::Ready(Ok(read.filled().len()));
+        }
+        if !Handle::try_current().is_ok_and(|it| it.runtime_flavor() == MultiThread) {
+            return Poll::Pending;
+        }
+        // With several workers, a yield does not poll the sockets if another worker has begun to. That worker may be paused,
+        // and then tokio does not know what has arrived. So ask the system.
+        match (&*SockRef::from(&self.0)).read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+            result => Poll::Ready(result),
+        }
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {

@@ -55,7 +55,8 @@ pub use starving::{
     a_suspend_counts_as_waiting_time, a_suspended_host_does_not_run_a_job_again,
     flood_does_not_stop_the_clock, lost_in_time_without_the_driver,
     reads_go_on_behind_a_blocked_write, replies_are_read_before_time_is_up,
-    replies_are_read_when_the_runtime_stood_still, suspend_ends_the_lease,
+    replies_are_read_when_the_reactor_stood_still, replies_are_read_when_the_runtime_stood_still,
+    suspend_ends_the_lease,
 };
 pub use waiting::{
     crowd_on_distinct_keys, crowd_on_the_same_keys, no_request_is_overlooked,
@@ -126,6 +127,7 @@ macro_rules! conformance {
             reconnects
             refused_connection
             replies_are_read_before_time_is_up
+            replies_are_read_when_the_reactor_stood_still
             replies_are_read_when_the_runtime_stood_still
             run_returns_after_the_release
             server_is_full

@@ -321,7 +321,7 @@ fn the_permissions_on_the_page_are_enough() {
 }
 
 /// The adapter of a runtime only connects sockets and timers. More code would have to be repeated for each runtime.
-const MOST_ADAPTER_LINES: usize = 170;
+const MOST_ADAPTER_LINES: usize = 185;
 
 /// Hosts that links may lead to. Builds and tests download nothing from fixed addresses: packages come through cargo and the
 /// package manager of the system.

@@ -30,8 +30,8 @@ use redis::{Cmd, Pipeline, RedisFuture, Value};
 
 // The other cases need the client's own connection, because redis-rs connects, logs in, reads and closes by itself, and passes on
 // no messages about free locks: `a_flood_is_cut_off_and_the_others_go_on`, `last_handle_ends_the_task`,
-// `ready_names_the_nodes_that_do_not_vote`, `replies_are_read_when_the_runtime_stood_still`, `server_is_full`, `unix_socket`,
-// `waiter_is_told_of_a_release`, `wrong_password`.
+// `ready_names_the_nodes_that_do_not_vote`, `replies_are_read_when_the_reactor_stood_still`,
+// `replies_are_read_when_the_runtime_stood_still`, `server_is_full`, `unix_socket`, `waiter_is_told_of_a_release`, `wrong_password`.
 conformance!(shared, Shared, {
     a_grant_needs_the_replica
     a_part_lost_during_the_acquisition_is_not_held

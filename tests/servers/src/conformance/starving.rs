@@ -2,10 +2,12 @@
 
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
+use core::task::{Context, Waker};
 use core::time::Duration;
 use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::task::Wake;
 use std::thread;
 use std::time::Instant;
 
@@ -22,6 +24,9 @@ use crate::servers::{Fleet, Server};
 
 /// More threads than the runtimes of these tests have.
 const WORKERS: usize = 4;
+
+/// How long a thread of the runtime stands still.
+const PAUSE: Duration = Duration::from_millis(400);
 
 /// The client's task is paused. `lost()` still ends before the validity does, and only shortly before.
 pub fn lost_in_time_without_the_driver(adapter: &dyn Adapter) {
@@ -106,6 +111,36 @@ pub fn replies_are_read_before_time_is_up(adapter: &dyn Adapter) {
 /// The whole runtime is paused, so it does not know that replies have arrived. It must look at the sockets before the deadline
 /// counts, although the client's task has been woken by another request.
 pub fn replies_are_read_when_the_runtime_stood_still(adapter: &dyn Adapter) {
+    replies_count_after_a_pause(adapter, |runtime| {
+        for _ in 0..WORKERS {
+            runtime.spawn(Box::pin(async { thread::sleep(PAUSE) }));
+        }
+    });
+}
+
+/// Only the thread that polls the sockets is paused. If the runtime has another thread, that one runs the client's task.
+pub fn replies_are_read_when_the_reactor_stood_still(adapter: &dyn Adapter) {
+    /// A reactor calls the wakers of its timers, so this one blocks it.
+    struct Blocks;
+
+    impl Wake for Blocks {
+        fn wake(self: Arc<Self>) {
+            thread::sleep(PAUSE);
+        }
+    }
+
+    replies_count_after_a_pause(adapter, |runtime| {
+        let waker = Waker::from(Arc::new(Blocks));
+        let mut timer = runtime.timer(runtime.now() + Duration::from_millis(10));
+        // the poll returns at once if this thread is late, and then the case has no pause
+        _ = timer.as_mut().poll(&mut Context::from_waker(&waker));
+        timer
+    });
+}
+
+/// Calls `pause` while the replies to an acquire are in flight. They arrive during the pause, and before the deadline. After the
+/// deadline, another request wakes the client's task.
+fn replies_count_after_a_pause<T>(adapter: &dyn Adapter, pause: impl FnOnce(&dyn Runtime) -> T) {
     let servers = Fleet::start(3);
     let proxies = proxies(&servers);
     let bench = Bench::new(adapter);
@@ -118,10 +153,7 @@ pub fn replies_are_read_when_the_runtime_stood_still(adapter: &dyn Adapter) {
     let mut acquire = Box::pin(lock.acquire_within(Duration::from_millis(200)));
     assert!(poll_once(&mut acquire).is_pending());
     thread::sleep(Duration::from_millis(50));
-    for _ in 0..WORKERS {
-        let block = async { thread::sleep(Duration::from_millis(400)) };
-        bench.runtime.spawn(Box::pin(block));
-    }
+    let _paused = pause(&*bench.runtime);
     thread::sleep(Duration::from_millis(300));
     let mut other = Box::pin(client.lock("other").acquire());
     assert!(poll_once(&mut other).is_pending());
