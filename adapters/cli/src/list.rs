@@ -35,7 +35,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         let (mut found, mut exit) = (Vec::new(), Exit::SUCCESS);
         for group in groups {
             let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
-            observer.connect_all(&args.ask, &group).await?;
+            observer.connect_all(&args.ask).await?;
             let scanning = scan(&observer, args.pattern.as_bytes());
             // a seed that is cut off may have given the client an old map of slots
             let ((keys, mut unread), seeds) = join(scanning, observer.seeds_cut_off()).await;

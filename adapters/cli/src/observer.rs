@@ -156,14 +156,10 @@ impl Observer {
     /// the command shows what the client knows.
     ///
     /// # Errors
-    /// The URLs of the `group` lead to different clusters.
-    pub(crate) async fn connect_all(
-        &self,
-        args: &AskArgs,
-        group: &NodeGroup,
-    ) -> Result<(), Failed> {
+    /// The URLs lead to different clusters.
+    pub(crate) async fn connect_all(&self, args: &AskArgs) -> Result<(), Failed> {
         let (client, limit) = (&self.client, args.wait / 8 * 3);
-        let seeds = seeds::check(&args.nodes, &self.secrets, group, limit, Duration::MAX);
+        let seeds = seeds::check(&args.nodes, &self.secrets, &self.urls, limit, Duration::MAX);
         let connecting = async {
             self.wait_for_nodes(args.wait / 2).await;
             let mut slow = client.nodes();

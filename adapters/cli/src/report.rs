@@ -691,7 +691,7 @@ mod tests {
         frozen.freeze();
         let guard = client.lock("a\nb").acquire().await.unwrap();
         let (owner, token, rounds) = (guard.owner(), guard.token().unwrap(), guard.grant().rounds);
-        let whole = MultiGuard::one(guard, Duration::from_micros(1_500));
+        let whole = MultiGuard::one(guard.with_waited(Duration::from_micros(1_500)));
         let most = millis(whole.remaining());
         let line = acquired(whole.parts().first().unwrap(), &whole, UNTIL, false);
         let json = line.fields.to_string();

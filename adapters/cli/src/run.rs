@@ -279,11 +279,12 @@ async fn check_seeds(
         .flatten()
         .fold(limit, |limit, span| limit.min(span / 16));
     for group in groups {
+        let urls = group.nodes()?;
         // each lookup of a name starts a thread, which may outlast the check
         let mut check = pin!(seeds::check(
             &args.nodes,
             secrets,
-            group,
+            &urls,
             limit,
             SILENT_SEED
         ));
@@ -324,10 +325,7 @@ async fn acquire(
     report: &Report,
 ) -> Result<Granted, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
-    let one = |guard: quorlock_tokio::Guard| {
-        let waited = guard.grant().waited;
-        Granted::Lock(MultiGuard::one(guard, waited))
-    };
+    let one = |guard| Granted::Lock(MultiGuard::one(guard));
     let granted = async {
         if let Some(job) = job {
             return Ok(match job.acquire_within(patience).await? {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::args::NodeArgs;
 use crate::client::{AdminConnection, within};
 use crate::exit::Failed;
-use crate::nodes::{NodeGroup, Secrets};
+use crate::nodes::Secrets;
 
 /// If two maps differ, the seeds are asked again after this time. In a cluster with one primary, the maps from before and after a
 /// failover may have no node in common.
@@ -26,18 +26,14 @@ const FAILOVER: Duration = Duration::from_millis(250);
 pub(crate) async fn check(
     args: &NodeArgs,
     secrets: &Secrets,
-    group: &NodeGroup,
+    urls: &[NodeUrl],
     limit: Duration,
     grace: Duration,
 ) -> Result<Vec<String>, Failed> {
-    if !args.cluster || group.urls.len() < 2 {
+    if !args.cluster || urls.len() < 2 {
         return Ok(Vec::new());
     }
-    let seeds: Vec<_> = group
-        .nodes()?
-        .into_iter()
-        .map(|it| secrets.add_to(it))
-        .collect();
+    let seeds: Vec<_> = urls.iter().map(|it| secrets.add_to(it.clone())).collect();
     let with_tls = seeds.iter().filter(|it| it.config().tls).count();
     if 0 < with_tls && with_tls < seeds.len() {
         // The client will refuse these URLs. One of them is mistyped, so do not send the password without TLS.

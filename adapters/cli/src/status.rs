@@ -39,7 +39,7 @@ pub(crate) fn status(
     let secrets = Secrets::read(&args.nodes)?;
     block_on(async {
         let observer = Observer::start(args, &secrets, &group, args.votes.fencing)?;
-        let nodes = ask_nodes(observer.clone(), args, &group, key, unlock);
+        let nodes = ask_nodes(observer.clone(), args, key, unlock);
         let (result, sentinels) = join(nodes, observer.ask_sentinels()).await;
         for (name, answers) in &sentinels {
             complain_of_sentinels(name, answers);
@@ -52,7 +52,6 @@ pub(crate) fn status(
 async fn ask_nodes(
     mut observer: Observer,
     args: &AskArgs,
-    group: &NodeGroup,
     key: Option<Bytes>,
     unlock: bool,
 ) -> Result<(Vec<Line>, Exit), Failed> {
@@ -68,7 +67,7 @@ async fn ask_nodes(
     };
     let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
     let reading = async {
-        observer.connect_all(args, group).await?;
+        observer.connect_all(args).await?;
         nodes = client.nodes();
         let Some(key) = key else { return Ok(()) };
         let mut status = client.inspect(&key).await.map_err(Failed::usage)?;

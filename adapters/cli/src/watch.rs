@@ -61,7 +61,7 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     let observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
-    observer.connect_all(&args.ask, &group).await?;
+    observer.connect_all(&args.ask).await?;
     let (client, (sender, receiver)) = (observer.client.clone(), channel(BACKLOG));
     // The reads go on while the output waits for the name of a holder. Otherwise they would miss the next holders.
     tokio::select! {

@@ -25,8 +25,9 @@ pub struct MultiGuard {
 }
 
 impl MultiGuard {
-    /// A guard of one lock, which was acquired after this time.
-    pub fn one(guard: Guard, waited: Duration) -> Self {
+    /// A guard of one lock.
+    pub fn one(guard: Guard) -> Self {
+        let waited = guard.grant().waited;
         Self::new(vec![guard], waited)
     }
 
