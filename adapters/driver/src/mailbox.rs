@@ -22,7 +22,7 @@ use quorlock_core::{AcquireRequest, Instant, LockId, RequestError};
 use rustc_hash::FxHashMap;
 
 use crate::lock_state::LockState;
-use crate::watched::{Wakers, locked, wake};
+use crate::watched::{Wakers, locked, wake, wake_one};
 
 /// What a caller wants from the core. The caller then waits for the [`Outcome`] of its lock.
 pub(crate) enum Submission {
@@ -197,7 +197,7 @@ impl Relay {
         // the closure releases the mutex before the waker runs
         let next = || locked(&self.waiting).pop_front();
         while let Some((_, waker)) = next() {
-            waker.wake();
+            wake_one(waker);
         }
     }
 

@@ -300,7 +300,6 @@ impl ClientState {
                 shared.report_end(state, wakers);
             }
             shared.core.cancel(now, lock);
-            // not after `with_core`, because a waker may panic there
             self.outcomes.forget(state, wakers);
             shared.locks.is_empty()
         });

@@ -3,6 +3,7 @@
 use core::future::{Future, poll_fn};
 use core::task::{Context, Poll, Waker};
 use core::{fmt, mem};
+use std::panic::catch_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 use smallvec::SmallVec;
@@ -27,9 +28,12 @@ pub(crate) type Wakers = SmallVec<[Waker; 2]>;
 
 /// Wakes tasks. The caller must not hold a mutex.
 pub(crate) fn wake(wakers: &mut Wakers) {
-    for waker in wakers.drain(..) {
-        waker.wake();
-    }
+    wakers.drain(..).for_each(wake_one);
+}
+
+/// Wakes a task. A waker is foreign code, and its panic must not end the client or keep other tasks from waking.
+pub(crate) fn wake_one(waker: Waker) {
+    let _panic = catch_unwind(|| waker.wake());
 }
 
 /// A value, with the wakers of the futures that wait for it to change.

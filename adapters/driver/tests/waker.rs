@@ -4,13 +4,12 @@
 use core::fmt;
 use core::future::Future;
 use core::net::SocketAddr;
-use core::panic::AssertUnwindSafe;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::io;
-use std::panic::{catch_unwind, resume_unwind};
+use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::Wake;
 use std::thread;
@@ -253,25 +252,48 @@ fn a_socket_that_panics_in_a_request_leaves_no_lock_without_a_guard() {
     assert_eq!(client.metrics().held(), 1);
 }
 
-/// The grant must not stay in the table. A later request whose state has the same address would take it.
-#[test]
-fn a_waker_that_panics_in_a_cancel_gives_no_false_guard() {
+/// Polls a future with a waker that panics.
+fn poll_with_faulty_waker(future: Pin<&mut impl Future>) {
     struct Panics;
     impl Wake for Panics {
         fn wake(self: Arc<Self>) {
             resume_unwind(Box::new("a fault of the runtime"));
         }
     }
+    let waker = Waker::from(Arc::new(Panics));
+    assert!(future.poll(&mut Context::from_waker(&waker)).is_pending());
+}
+
+/// The grant must not stay in the table. A later request whose state has the same address would take it.
+#[test]
+fn a_waker_that_panics_in_a_cancel_gives_no_false_guard() {
     let (_runtime, client, mut task, _holder) = start();
     let gives_up = acquire(&client, 1, LONG);
     task.run_until(&gives_up);
     task.settle();
-    let (mut events, waker) = (client.events(), Waker::from(Arc::new(Panics)));
-    let mut cx = Context::from_waker(&waker);
-    let mut next = pin!(async { while events.next().await.is_some() {} });
-    assert!(next.as_mut().poll(&mut cx).is_pending());
-    catch_unwind(AssertUnwindSafe(|| drop(gives_up))).unwrap_err();
+    let mut events = client.events();
+    let mut reader = pin!(async { while events.next().await.is_some() {} });
+    poll_with_faulty_waker(reader.as_mut());
+    drop(gives_up);
     let _is_pending = Polled::start(client.lock([0]).try_acquire());
+}
+
+/// The client's task wakes a few callers itself. Of many, it wakes the first one, and that one wakes the others.
+#[test]
+fn a_waker_that_panics_harms_no_other_caller() {
+    for count in [2, 10] {
+        let (_runtime, client, mut task, holder) = start();
+        // this request is written at once, and the others are gathered
+        let _alone = acquire(&client, 99, LONG);
+        let mut first = acquire(&client, 1, LONG);
+        let mut faulty = pin!(client.lock("faulty").acquire());
+        poll_with_faulty_waker(faulty.as_mut());
+        let others: Vec<_> = (2..=count).map(|it| acquire(&client, it, LONG)).collect();
+        task.run_until(&first);
+        assert!(first.poll().is_some());
+        assert_eq!(woken(&others), others.len());
+        assert!(holder.is_held());
+    }
 }
 
 /// The writer may be a full pipe, and the client's task needs that mutex for each renewal.
