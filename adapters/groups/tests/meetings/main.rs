@@ -18,28 +18,46 @@ use std::collections::HashSet;
 
 use self::world::World;
 
-/// The test tries every order of this many events.
-const DEPTH: usize = 44;
-
 /// How long a caller waits for a key while it holds others.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Two callers want two keys in crossed order. In every state that they can reach, both are done or a further step is possible.
+/// In every state that two callers can reach, both are done or a further step is possible. With an endless patience, a caller never
+/// waits for a key while it holds another one.
 #[test]
 fn no_order_of_events_leads_to_a_deadlock() {
-    let first = World::new(2, &[vec![0, 1], vec![1, 0]], 1, Duration::MAX, 0);
+    let states = crossed_callers(Duration::MAX, 44);
+    let ends: Vec<_> = states.iter().filter(|it| it.steps().is_empty()).collect();
+    for world in &ends {
+        assert_eq!(world.done(), 2, "deadlock: {world:?}");
+    }
+    let (states, ends) = (states.len(), ends.len());
+    assert!(states > 5_000 && ends > 20, "{states} states, {ends} ends");
+}
+
+/// With a limited patience, each caller may hold one key and wait for the other one.
+#[test]
+fn callers_that_wait_for_each_other_both_get_their_keys() {
+    let mut states = crossed_callers(PATIENCE, 16);
+    states.retain(World::is_circular_wait);
+    assert!(!states.is_empty(), "they never wait for each other");
+    for mut world in states {
+        let are_done = (0..10_000).any(|_| {
+            world.tick(1);
+            world.done() == 2
+        });
+        assert!(are_done, "deadlock: {world:?}");
+    }
+}
+
+/// All states that at most `depth` events can lead to, if two callers want two keys in crossed order.
+fn crossed_callers(patience: Duration, depth: usize) -> HashSet<World> {
+    let first = World::new(2, &[vec![0, 1], vec![1, 0]], 1, patience, 0);
     let mut known = HashSet::from([first.clone()]);
     let mut reached = vec![first];
-    let mut ended = 0;
-    for _ in 0..DEPTH {
+    for _ in 0..depth {
         let mut next = Vec::new();
         for world in reached {
-            let steps = world.steps();
-            if steps.is_empty() {
-                assert_eq!(world.done(), 2, "deadlock: {world:?}");
-                ended += 1;
-            }
-            for step in steps {
+            for step in world.steps() {
                 let mut world = world.clone();
                 world.take(step);
                 if known.insert(world.clone()) {
@@ -49,11 +67,7 @@ fn no_order_of_events_leads_to_a_deadlock() {
         }
         reached = next;
     }
-    assert!(
-        known.len() > 5_000 && ended > 20,
-        "{} states, {ended} ends",
-        known.len()
-    );
+    known
 }
 
 /// Twelve callers want two or three of five keys, ten times each. Events happen in a random order.

@@ -130,6 +130,12 @@ impl World {
         self.callers[caller].has_all
     }
 
+    /// Whether each caller holds a key, and each key has a waiter.
+    pub(crate) fn is_circular_wait(&self) -> bool {
+        let holds = |it: &Caller| it.parts.iter().any(|part| part.is_held);
+        self.callers.iter().all(holds) && self.table.iter().all(|(_, waiters)| !waiters.is_empty())
+    }
+
     /// Lets `millis` pass, and delivers one message on each connection. All first parts come before all second ones, so that no
     /// caller has a head start.
     pub(crate) fn tick(&mut self, millis: u64) {
