@@ -341,13 +341,9 @@ impl Command {
             usize::from(node.in_cluster),
         );
         match &self.instruction {
-            Instruction::Acquire(claim) | Instruction::Repair(claim) => {
-                let script = match claim.queue {
-                    Some(_) => script::ACQUIRE_FAIR,
-                    None => script::ACQUIRE,
-                };
-                self.encode_claim(claim, script, node, out);
-            }
+            Instruction::Acquire(claim)
+            | Instruction::HandOver { to: claim, .. }
+            | Instruction::Repair(claim) => self.encode_claim(claim, node, out),
             Instruction::Arm => {
                 begin_call(script::ARM, self.use_eval, 1, 2, out);
                 encode::bulk(out, ARMED_KEY);
@@ -361,7 +357,6 @@ impl Command {
                 encode::bulk(out, &owner.text());
                 encode::bulk_integer(out, i64::from(ttl.as_millis()));
             }
-            Instruction::HandOver { to, .. } => self.encode_claim(to, script::HANDOVER, node, out),
             Instruction::Inspect => self.begin(script::INSPECT, count, 0, out),
             Instruction::Release {
                 owner,
@@ -405,7 +400,7 @@ impl Command {
     }
 
     /// Appends a command that creates the key of a lock: acquire, repair or handover.
-    fn encode_claim(&self, claim: &Claim, script: Script, node: &NodeOptions, out: &mut BytesMut) {
+    fn encode_claim(&self, claim: &Claim, node: &NodeOptions, out: &mut BytesMut) {
         let (count, key) = (self.keys.len(), self.keys.first());
         let optional_keys = [
             node.incarnation.is_some(),
@@ -413,10 +408,11 @@ impl Command {
             claim.token.is_some(),
         ];
         let optional_keys = optional_keys.into_iter().filter(|is_there| *is_there);
-        let own_arguments = match (&self.instruction, claim.queue) {
-            (Instruction::HandOver { .. }, _) => 2 + count + usize::from(node.in_cluster),
-            (_, Some(_)) => 2,
-            (_, None) => 0,
+        let sharded = usize::from(node.in_cluster);
+        let (script, own_arguments) = match (&self.instruction, claim.queue) {
+            (Instruction::HandOver { .. }, _) => (script::HANDOVER, 2 + count + sharded),
+            (_, Some(_)) => (script::ACQUIRE_FAIR, 2),
+            (_, None) => (script::ACQUIRE, 0),
         };
         let arguments = 6 + count + own_arguments;
         self.begin(script, count + optional_keys.count(), arguments, out);
