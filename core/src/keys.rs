@@ -28,13 +28,7 @@ pub struct Keys(Inner);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Inner {
     One(Bytes),
-    Several(Arc<Several>),
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Several {
-    first: Bytes,
-    all: Vec<Bytes>,
+    Several(Arc<[Bytes]>),
 }
 
 /// Why these can't be the keys of a lock.
@@ -66,20 +60,16 @@ impl Keys {
         match &*keys {
             [] => Err(KeysError::None),
             [only] => Ok(only.clone().into()),
-            [first, ..] => {
-                let first = first.clone();
-                Ok(Self(Inner::Several(Arc::new(Several { first, all: keys }))))
-            }
+            _ => Ok(Self(Inner::Several(keys.into()))),
         }
     }
 
     /// The first key.
     #[must_use]
     pub fn first(&self) -> &Bytes {
-        match &self.0 {
-            Inner::One(key) => key,
-            Inner::Several(keys) => &keys.first,
-        }
+        // `new` refuses an empty list
+        static NONE: Bytes = Bytes::new();
+        (**self).first().unwrap_or(&NONE)
     }
 
     /// Whether there is more than one.
@@ -95,7 +85,7 @@ impl Deref for Keys {
     fn deref(&self) -> &[Bytes] {
         match &self.0 {
             Inner::One(key) => slice::from_ref(key),
-            Inner::Several(keys) => &keys.all,
+            Inner::Several(keys) => keys,
         }
     }
 }
