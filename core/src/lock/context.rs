@@ -131,8 +131,7 @@ impl Context {
 
     /// Notes how long a decided round took, and which nodes were silent.
     pub(crate) fn learn_from(&mut self, round: &Round) {
-        self.nodes
-            .note_missed_round(self.now, round.pending().intersection(round.asked));
+        self.nodes.note_missed_round(self.now, round.unanswered());
         self.round_took = self.now.duration_since(self.asked_at(round));
     }
 

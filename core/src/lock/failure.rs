@@ -50,7 +50,7 @@ impl Acquisition {
                 return (AcquireFailure::Unreachable, problems);
             }
             let mut round = *round;
-            let unanswered = round.pending().intersection(round.asked);
+            let unanswered = round.unanswered();
             round.failed = round
                 .failed
                 .union(unanswered.difference(cx.nodes.responsive));

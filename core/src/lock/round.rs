@@ -278,6 +278,11 @@ impl Round {
         self.group.voters.intersection(expected)
     }
 
+    /// Nodes that were asked, and may still answer.
+    pub(crate) const fn unanswered(&self) -> NodeSet {
+        self.pending().intersection(self.asked)
+    }
+
     /// Nodes where another owner seems to have the key.
     pub(crate) const fn blocked_on(&self) -> NodeSet {
         self.contended

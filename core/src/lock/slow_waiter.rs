@@ -35,7 +35,7 @@ impl LateAnswers {
 
     /// Notes that a round has timed out, unless a quorum has voted.
     pub(super) fn on_timeout(&mut self, attempt: u32, round: &Round) {
-        let expects_answer = !round.pending().intersection(round.asked).is_empty();
+        let expects_answer = !round.unanswered().is_empty();
         if expects_answer && !round.group.suffices_with(round.voted()) {
             self.timed_out.get_or_insert((attempt, round.started));
         }
