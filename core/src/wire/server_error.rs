@@ -179,6 +179,10 @@ impl fmt::Display for ServerError {
         f.write_str(&self.message)?;
         // these errors do not tell a user what to do, so they get a hint
         let hint = match self.code() {
+            // Redis 6 and 7.0 do not say which command or key they mean
+            "ERR" if self.message.contains("user executing the script can't") => {
+                " (ACL LOG on the server names the permission that the user lacks)"
+            }
             "MOVED" => " (the node belongs to a Redis Cluster: give the client the cluster)",
             "NOAUTH" => " (give the client a password)",
             // servers do not say which key they mean
@@ -354,6 +358,10 @@ mod tests {
     fn errors_for_authors_of_clients_are_explained() {
         for (text, hint) in [
             ("NOAUTH Authentication required.", "a password"),
+            (
+                "ERR The user executing the script can't run this command or subcommand script: x",
+                "ACL LOG",
+            ),
             ("MOVED 2121 127.0.0.1:17060", "a Redis Cluster"),
             (
                 "TRYAGAIN Multiple keys request during rehashing of slot",
