@@ -258,6 +258,20 @@ mod tests {
         );
     }
 
+    /// The check of `Verified` leaves these nodes out, so they must be no more than necessary.
+    #[test]
+    fn a_late_acquire_is_overtaken_only_where_its_release_came_first() {
+        let mut rounds = Rounds::default();
+        rounds.granted_late(1, OWNER);
+        for node in [1, 2, 3] {
+            rounds.executed(node, &request(Ask::Release));
+        }
+        rounds.granted_late(3, OWNER);
+        rounds.granted_late(4, OWNER);
+        assert_eq!(rounds.overtaken(OWNER), 1 << 3);
+        assert_eq!(rounds.overtaken(OwnerName { round: 6, ..OWNER }), 0);
+    }
+
     #[test]
     fn i15_a_grant_by_a_node_that_may_have_forgotten_is_seen() {
         let mut rounds = Rounds::default();
