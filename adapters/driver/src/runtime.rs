@@ -57,7 +57,7 @@ pub trait Runtime: Debug + Send + Sync + 'static {
 
     /// A timer that is due at `at`. In the client's task, it should fire only after the runtime has polled its sockets.
     /// Otherwise the client may take a healthy node for silent, for example after its process was paused. If the runtime can't
-    /// ensure that, let [`Stream::poll_read`] ask the system before it returns `Pending`.
+    /// poll its sockets first, [`Stream::poll_read`] must try to read the socket before it returns `Pending`.
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>>;
 
     /// Whether the client may start a thread that ends its short pauses on time. That helps if timers fire a millisecond late, as

@@ -77,8 +77,8 @@ pub(crate) struct Driver {
     /// Whether a lock is being acquired. Only then does the task use the timer thread. At other times, a late timer does no harm,
     /// and lets several renewals share one write.
     is_acquiring: bool,
-    /// The time of the last timer that fired. A runtime polls its sockets before its timers, so everything that arrived
-    /// before this time can be read now.
+    /// The time of the last timer that fired. Everything that arrived before this time can be read now; see
+    /// [`Runtime::timer`](crate::Runtime::timer).
     looked_at: Instant,
     /// The time of the last turn.
     turned_at: Instant,
@@ -365,7 +365,7 @@ impl Driver {
         let (due, at) = *self.alarm_at.get_or_insert((due, at));
         ready!(self.alarm.poll(cx, &*self.client.runtime, due));
         self.alarm_at = None;
-        // this is the time for which the timer was set; the runtime has polled its sockets since then
+        // this is the time for which the timer was set, and not the time when it fired
         self.looked_at = self.looked_at.max(at);
         // the runtime may have polled the sockets on another thread, after we had read them
         self.wake_connections();

@@ -85,8 +85,8 @@ impl MultiRequest {
     /// Combines these requests, which may belong to different clients. If there are none, or if two are for the same key of the
     /// same client, acquiring the lock returns an error.
     ///
-    /// The client sorts the parts by shard and key. If two parts have the same key on different clients, give them in the same order
-    /// in all processes. Otherwise two callers may each get one part, and both tries fail.
+    /// The request sorts its parts, so their order usually does not matter. But if two parts have the same key on different clients,
+    /// give them in the same order in all processes. Otherwise two callers of `try_acquire` may each get one part, and both fail.
     ///
     /// Do not combine a request that has a [`ticket`](Request::ticket) with others. If another part is refused, the adopted lock is
     /// released, and the ticket can't be used again.

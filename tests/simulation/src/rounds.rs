@@ -258,7 +258,7 @@ mod tests {
         );
     }
 
-    /// The check of `Verified` leaves these nodes out, so they must be no more than necessary.
+    /// The check of `Verified` skips the nodes that `overtaken` returns. So `overtaken` must return no other node.
     #[test]
     fn a_late_acquire_is_overtaken_only_where_its_release_came_first() {
         let mut rounds = Rounds::default();

@@ -21,8 +21,8 @@ use self::world::World;
 /// How long a caller waits for a key while it holds others.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// In every state that two callers can reach, both are done or a further step is possible. With an endless patience, a caller never
-/// waits for a key while it holds another one.
+/// In every state that two callers can reach within 44 events, both are done or a further step is possible. With an endless patience,
+/// a caller never waits for a key while it holds another one.
 #[test]
 fn no_order_of_events_leads_to_a_deadlock() {
     let states = crossed_callers(Duration::MAX, 44);
