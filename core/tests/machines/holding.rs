@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::{
-    AcquireRequest, Backoff, Event, ExtendRequestError, LockId, Ttl, TtlError, Wait,
+    AcquireRequest, Backoff, Event, ExtendRequestError, LockId, Quorum, Ttl, TtlError, Wait,
 };
 
 use crate::support::wire::Wire;
@@ -651,6 +651,44 @@ fn an_extension_that_is_asked_for_while_one_is_pending_follows_it() {
     };
     assert_eq!(extended.valid_until, at(200 + 3_000 - 30 - 2));
     world.no_command();
+}
+
+/// While nodes are added, old clients need only a majority of the old nodes. So a majority of all nodes must not renew a lease.
+#[test]
+fn a_renewal_needs_the_configured_quorum() {
+    let mut config = config(5);
+    config.quorum = Quorum::Votes(4);
+    let mut world = World::with(&config);
+    world.hold();
+    let renewal = world.first_renewal();
+    for node in 2..5 {
+        world.answer(node, &renewal, Said::Done);
+    }
+    world.no_event();
+    world.answer(0, &renewal, Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+}
+
+/// The third node may have renewed the lease just before it answered.
+#[test]
+fn a_late_renewal_counts_for_the_end_of_the_lease() {
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let renewal = world.first_renewal();
+    world.answer(0, &renewal, Said::Done);
+    world.answer(1, &renewal, Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+    world.run_to(600);
+    world.answer(2, &renewal, Said::Done);
+    world.set.release(world.now, lock).unwrap();
+    while world.poll_command().is_some() {}
+    world.run_to(3_000);
+    let Event::Released(released) = world.event() else {
+        panic!()
+    };
+    let is_late_enough =
+        matches!(released.verdict, Verdict::Unverified { until } if until >= at(1_600));
+    assert!(is_late_enough, "{released:?}");
 }
 
 /// An extension to an hour may have been executed, although its replies are lost.

@@ -186,6 +186,15 @@ const fn is_released(stage: Option<Stage>) -> bool {
     matches!(stage, Some(Stage::Released { .. }))
 }
 
+/// Checks that a grant or a renewal has the `needed` votes. With a larger quorum than a majority, no other invariant would notice.
+pub(super) fn check_quorum(votes: NodeSet, needed: usize) -> Checked {
+    if votes.len() >= needed {
+        return Ok(());
+    }
+    let what = format!("{} votes count, but {needed} are needed", votes.len());
+    Err(Invariant::FullQuorum.broken(what))
+}
+
 /// Checks that the problems of the nodes explain the reason of a failure. A quorum can do without `spare` nodes.
 pub(super) fn check_failure(failed: &AcquireFailed, spare: usize, adopts: bool) -> Checked {
     let has = |is_kind: fn(&Problem) -> bool| failed.problems.iter().any(|(_, it)| is_kind(it));

@@ -7,7 +7,7 @@ use quorlock_core::{Detached, Event, LockId, NodeSet, Problem};
 
 use super::client::Stage;
 use super::client_checks::{
-    Belief, Facts, check_failure, check_order, check_problem, check_verdict,
+    Belief, Facts, check_failure, check_order, check_problem, check_quorum, check_verdict,
 };
 use super::invariant::{Checked, Invariant};
 use super::plan::Finish;
@@ -40,8 +40,10 @@ impl World<'_> {
             return Ok(());
         }
         check_order(client, event, stage)?;
+        let needed = self.plan.settings.needed(self.servers.len());
         let (kind, value) = match event {
             Event::Acquired(it) => {
+                check_quorum(it.granted, needed)?;
                 self.acquired(client, it)?;
                 (3, it.valid_until.as_nanos())
             }
@@ -59,6 +61,7 @@ impl World<'_> {
                 (4, 0)
             }
             Event::Extended(it) => {
+                check_quorum(it.extended, needed)?;
                 let until = clock.when(it.valid_until);
                 self.beliefs.extended(self.now, life, it.lock, until)?;
                 (5, it.valid_until.as_nanos())

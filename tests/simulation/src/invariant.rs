@@ -41,6 +41,8 @@ pub enum Invariant {
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,
+    /// A grant and a renewal have as many votes as the settings ask for.
+    FullQuorum,
     /// At most one client adopts a detached lock.
     OneAdoption,
     /// The problems of the nodes explain why an acquisition has failed.
@@ -69,6 +71,7 @@ impl Invariant {
             Self::OwnRoundOnly => "I16, a grant counts for its round",
             Self::AllOrNone => "I17, all or none",
             Self::FailureExplained => "failures are explained",
+            Self::FullQuorum => "a full quorum votes",
             Self::OneAdoption => "one adoption",
             Self::OneInFlight => "one command in flight",
             Self::RepliesUnderstood => "replies are understood",
