@@ -626,8 +626,15 @@ fn a_request_for_several_keys_does_not_queue() {
     let mut world = world_of(&fair(3));
     let keys = Keys::new(["a", "b"]).unwrap();
     let request = AcquireRequest::all(keys, Ttl::from_millis(1_000));
-    let error = world.set.acquire(world.now, request).unwrap_err();
+    let error = world.set.acquire(world.now, request.clone()).unwrap_err();
     assert_eq!(error, RequestError::SeveralInQueues);
+    // the error advises this, and the request's own setting wins
+    let fairness = Some(Fairness::Off);
+    let request = AcquireRequest {
+        fairness,
+        ..request
+    };
+    world.set.acquire(world.now, request).unwrap();
 }
 
 #[test]
