@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use quorlock_driver::{RestartCheck, Runtime};
 
-pub use bench::wait_until;
+pub use bench::{wait_for_releases, wait_until};
 pub use connecting::{
     a_silent_address_is_skipped, half_open_peer, one_byte_at_a_time, reconnects,
     refused_connection, server_is_full, unix_socket, wrong_password,

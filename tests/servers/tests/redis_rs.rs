@@ -6,6 +6,7 @@ use core::future::poll_fn;
 use core::net::SocketAddr;
 use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
+use core::slice;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::collections::HashMap;
@@ -22,8 +23,8 @@ use quorlock_redis::{
     Task, Timer, Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
-use quorlock_tests::conformance::{Adapter, Background, wait_until};
-use quorlock_tests::connection::{Connection, keys};
+use quorlock_tests::conformance::{Adapter, Background, wait_for_releases, wait_until};
+use quorlock_tests::connection::Connection;
 use quorlock_tests::servers::{Options, Server};
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
@@ -300,7 +301,7 @@ fn a_guard_may_live_in_a_thread_local_value() {
         HELD.set(tokio.block_on(request.acquire()).ok());
     };
     thread::spawn(hold).join().unwrap();
-    wait_until("the release", || keys(&server).is_empty());
+    wait_for_releases(slice::from_ref(&server));
     assert_eq!(client.metrics().acquired, 1);
 }
 

@@ -5,6 +5,7 @@ use core::cell::Cell;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::pin::Pin;
+use core::slice;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::io::{self, Read, Write};
@@ -19,7 +20,7 @@ use quorlock_driver::{
     Tls, Ttl, Warning,
 };
 use quorlock_tests::certificates::{Certificates, Flaw};
-use quorlock_tests::conformance::wait_until;
+use quorlock_tests::conformance::{wait_for_releases, wait_until};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Cut, Link, Proxy};
@@ -473,7 +474,7 @@ fn a_guard_may_live_in_a_thread_local_value() {
         HELD.set(block_on(holder.lock("key").acquire_within(PATIENCE)).ok());
     };
     thread::spawn(hold).join().unwrap();
-    wait_until("the release", || keys(&server).is_empty());
+    wait_for_releases(slice::from_ref(&server));
     assert_eq!(client.metrics().acquired, 1);
 }
 

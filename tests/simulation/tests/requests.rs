@@ -187,20 +187,44 @@ impl World {
                 self.poll(client);
             }
             self.check_free_locks();
+            self.check_keys_are_gone();
         }
         assert!(self.requests.is_empty(), "no answer to {:?}", self.requests);
-        for node in &self.nodes {
-            let keys = node
-                .connect()
-                .unwrap()
-                .call(&[b"EXISTS", b"a", b"b"])
-                .unwrap();
-            assert_eq!(
-                keys.value(),
-                quorlock_resp::Value::Integer(0),
-                "keys are left"
-            );
+        assert!(self.holds.is_empty(), "a lock is still held");
+    }
+
+    /// If no client holds or wants a lock and no message is on its way, only marks and tickets may have keys.
+    fn check_keys_are_gone(&self) {
+        if !(self.holds.is_empty() && self.requests.is_empty() && self.steps.is_empty()) {
+            return;
         }
+        for key in ["a", "b"] {
+            let is_done = self
+                .done_until
+                .get(key)
+                .is_some_and(|it| *it + 100 * MS > self.now);
+            if is_done || self.has_ticket(key) {
+                continue;
+            }
+            for node in &self.nodes {
+                let exists = node
+                    .connect()
+                    .unwrap()
+                    .call(&[b"EXISTS", key.as_bytes()])
+                    .unwrap();
+                assert_eq!(
+                    exists.value(),
+                    quorlock_resp::Value::Integer(0),
+                    "{key} is left"
+                );
+            }
+        }
+    }
+
+    /// Whether the key of a ticket that no client has adopted may still exist.
+    fn has_ticket(&self, key: &str) -> bool {
+        let mut tickets = self.tickets.iter();
+        tickets.any(|it| it.key == key && !it.is_used && it.until + LEASE > self.now)
     }
 
     fn carry_out(&mut self, step: Step) {
@@ -468,9 +492,7 @@ impl World {
                 .values()
                 .any(|hold| names(&hold.keys).any(|it| it == key));
             let is_done = self.done_until.get(key).is_some_and(|until| *until > now);
-            let mut tickets = self.tickets.iter();
-            let is_left = tickets.any(|it| it.key == key && !it.is_used && it.until + LEASE > now);
-            if is_held || is_done || is_left || !is_wanted {
+            if is_held || is_done || self.has_ticket(key) || !is_wanted {
                 self.free_since.remove(key);
                 continue;
             }

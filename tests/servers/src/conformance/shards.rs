@@ -11,7 +11,9 @@ use quorlock_driver::{AcquireError, Client, ExtendError, KeysError, LostCause, V
 use quorlock_groups::{MultiGuard, MultiRequest, Placement, PlacementError, Shards};
 
 use super::Adapter;
-use super::bench::{Bench, HANG, all_keys, block_on, poll_once, shards, wait_ready, wait_until};
+use super::bench::{
+    Bench, HANG, all_keys, block_on, poll_once, shards, wait_for_releases, wait_ready, wait_until,
+};
 use crate::servers::{Fleet, Server};
 use crate::stats::{median, quantile};
 
@@ -57,7 +59,7 @@ pub fn losing_one_part_loses_the_whole_lock(adapter: &dyn Adapter) {
             .contains("`key-1` + `key-3` of shard \"shard-1\": lost before")
     );
     for fleet in &fleets {
-        wait_until("nothing is left", || all_keys(fleet).is_empty());
+        wait_for_releases(fleet);
     }
 }
 
@@ -95,7 +97,7 @@ pub fn a_shard_that_is_down_keeps_nothing_of_the_others(adapter: &dyn Adapter) {
         "given back before it is waited for"
     );
     for fleet in &fleets {
-        wait_until("nothing is left", || all_keys(fleet).is_empty());
+        wait_for_releases(fleet);
     }
 }
 
@@ -126,7 +128,7 @@ pub fn cancelled_over_several_shards(adapter: &dyn Adapter) {
     }
     drop(holder);
     for fleet in &fleets {
-        wait_until("nothing is left", || all_keys(fleet).is_empty());
+        wait_for_releases(fleet);
     }
     let guard = block_on(shards.lock_all(KEYS).unwrap().try_acquire()).unwrap();
     assert_eq!(block_on(guard.release()).verdict, Verdict::Verified);
@@ -150,7 +152,7 @@ pub fn a_part_lost_during_the_acquisition_is_not_held(adapter: &dyn Adapter) {
     fleets[1][0].resume();
     assert_eq!(block_on(acquire).unwrap_err(), AcquireError::Closed);
     for fleet in &fleets {
-        wait_until("nothing is left", || all_keys(fleet).is_empty());
+        wait_for_releases(fleet);
     }
 }
 
@@ -363,7 +365,7 @@ fn crowd(
     );
     assert!(quantile(&all, 1.0) < CROWD_PATIENCE + LATE);
     for fleet in fleets {
-        wait_until("nothing is left behind", || all_keys(fleet).is_empty());
+        wait_for_releases(fleet);
     }
 }
 
