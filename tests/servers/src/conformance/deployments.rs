@@ -1,6 +1,8 @@
 //! Replicas, sentinels and Redis Cluster.
 
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use std::sync::Arc;
 use std::thread;
 
 use quorlock_driver::{Builder, Client, Problem, Replication, RestartCheck, Verdict};
@@ -79,7 +81,8 @@ pub fn a_slot_moves_without_errors(adapter: &dyn Adapter) {
     let client = cluster_client(&bench, &cluster);
     let slot = slot_of(&cluster[0], "{job} 0");
     let home = home_of(slot);
-    let verdicts = thread::scope(|scope| {
+    let has_moved = Arc::new(AtomicBool::new(false));
+    thread::scope(|scope| {
         scope.spawn(|| {
             for step in 0..2 * PRIMARIES {
                 let [from, to] = [step, step + 1].map(|step| (home + step) % PRIMARIES);
@@ -89,18 +92,21 @@ pub fn a_slot_moves_without_errors(adapter: &dyn Adapter) {
                 // clients need some time to follow the slot
                 thread::sleep(Duration::from_millis(300));
             }
+            has_moved.store(true, Ordering::SeqCst);
         });
         bench.run_all((0..TASKS).map(|task| {
-            let client = client.clone();
+            let (client, has_moved) = (client.clone(), Arc::clone(&has_moved));
             async move {
-                let lock = client.lock(format!("{{job}} {}", task % KEYS));
-                let guard = lock.acquire().await.unwrap();
-                assert!(guard.is_held());
-                guard.release().await.verdict
+                while !has_moved.load(Ordering::SeqCst) {
+                    let lock = client.lock(format!("{{job}} {}", task % KEYS));
+                    let guard = lock.acquire().await.unwrap();
+                    assert!(guard.is_held());
+                    let release = guard.release().await;
+                    assert_eq!(release.verdict, Verdict::Verified, "{release}");
+                }
             }
-        }))
+        }));
     });
-    assert!(verdicts.iter().all(|verdict| *verdict == Verdict::Verified));
     let report = block_on(client.close(Duration::from_secs(5)));
     assert!(report.unconfirmed.is_empty(), "{report:?}");
     assert_eq!(all_keys(&cluster[..PRIMARIES]), [""; 0]);

@@ -201,12 +201,15 @@ pub fn crowd_on_the_same_keys(adapter: &dyn Adapter) {
     clients.iter().for_each(wait_ready);
     let resources: Arc<Vec<Resource>> = Arc::new((0..KEYS).map(|_| Resource::default()).collect());
     bench.run_all((0..TASKS).map(|task| {
-        let client = clients[task % clients.len()].clone();
-        let resources = Arc::clone(&resources);
+        // each client wants each key
+        let (client, index) = (clients[task / KEYS % clients.len()].clone(), task % KEYS);
+        let (resources, runtime) = (Arc::clone(&resources), Arc::clone(&bench.runtime));
         async move {
-            let index = task % KEYS;
             let guard = client.lock(format!("key {index}")).acquire().await.unwrap();
             resources[index].visit();
+            runtime
+                .timer(runtime.now() + Duration::from_millis(1))
+                .await;
             assert!(guard.is_held());
             resources[index].leave();
             drop(guard);
