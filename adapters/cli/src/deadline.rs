@@ -192,6 +192,13 @@ mod tests {
         Duration::from_millis(millis)
     }
 
+    /// A test can't suspend the machine, and until a suspend all clocks run alike.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn linux_uses_the_clock_that_counts_a_suspend() {
+        assert_eq!(CLOCK, ClockId::Boottime);
+    }
+
     /// The times of `SIGTERM` and `SIGKILL`, from the start of the lease. All values are in milliseconds.
     fn signals(ttl: u64, kill_after: u64) -> (u128, u128) {
         let began = Moment::now();

@@ -83,6 +83,13 @@ mod system {
     pub(super) fn since(origin: Time) -> Duration {
         now().saturating_sub(origin)
     }
+
+    /// A test can't suspend the machine, and until a suspend all clocks run alike.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn linux_uses_the_clock_that_counts_a_suspend() {
+        assert_eq!(CLOCK, ClockId::Boottime);
+    }
 }
 
 #[cfg(not(any(

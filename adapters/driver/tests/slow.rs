@@ -40,6 +40,8 @@ struct State {
     connections: usize,
     /// The runtime has not polled its sockets and timers since this time.
     busy_since: Option<Instant>,
+    /// The longest time for which a task has begun to wait on a timer.
+    longest_sleep: Duration,
 }
 
 impl State {
@@ -60,6 +62,7 @@ impl World {
             is_cut: false,
             connections: 0,
             busy_since: None,
+            longest_sleep: Duration::ZERO,
         })));
         let runtime = world.clone();
         let builder = Builder::new(move || Ok(Arc::new(runtime)));
@@ -151,6 +154,9 @@ impl Future for Sleep {
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
         if self.0.with(|it| it.busy_since.unwrap_or(it.now)) < self.1 {
+            let sleep = self.1.saturating_duration_since(self.0.now());
+            self.0
+                .with(|it| it.longest_sleep = it.longest_sleep.max(sleep));
             return Poll::Pending;
         }
         Poll::Ready(())
@@ -340,6 +346,17 @@ fn a_release_after_close_reports_that_the_lock_has_expired() {
     world.run_to_end();
     let verdict = poll(&mut guard.release().boxed()).map(|it| it.verdict);
     assert_eq!(verdict, Poll::Ready(Verdict::ExpiredEarlier));
+}
+
+/// Timers may stop during a suspend of the machine, and the holder learns of its loss only when the client's task runs again.
+#[test]
+fn the_task_sleeps_for_at_most_a_second_while_it_has_a_lock() {
+    let (world, _client, guard) = World::start(Duration::from_secs(9));
+    // connecting has longer timers
+    world.with(|it| it.longest_sleep = Duration::ZERO);
+    (0..100).for_each(|_| world.step(BLOCKED));
+    assert!(guard.is_held());
+    assert_eq!(world.with(|it| it.longest_sleep), Duration::from_secs(1));
 }
 
 /// A caller may keep its old guard until it has a new one.
