@@ -415,6 +415,33 @@ mod tests {
         assert!(client.is_none());
     }
 
+    #[test]
+    fn each_grant_has_a_higher_token() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        let mut last = 0;
+        for _ in 0..2 {
+            let lock = acquire(&mut client, b"a");
+            let acquired = next_event(&mut client, &mut sockets);
+            assert!(acquired.token > last, "{acquired:?} after {last}");
+            last = acquired.token;
+            quorlock_release(&mut client, sockets.now().as_nanos(), lock);
+            next_event(&mut client, &mut sockets);
+        }
+    }
+
+    #[test]
+    fn a_waiter_gives_up_after_its_milliseconds() {
+        let (mut client, mut sockets) = (client(), Sockets::new(1));
+        acquire(&mut client, b"a");
+        next_event(&mut client, &mut sockets);
+        let began = sockets.now();
+        // SAFETY: a key of one byte
+        unsafe { quorlock_acquire(&mut client, began.as_nanos(), b"a".as_ptr(), 1, 1_000, 300) };
+        assert_eq!(next_event(&mut client, &mut sockets).why, Why::Contended);
+        let waited = sockets.now().duration_since(began).as_millis();
+        assert!((300..2_000).contains(&waited), "{waited} ms");
+    }
+
     /// Another client may hold the lock already, so the holder must not work on until the end of the validity.
     #[test]
     fn a_lock_whose_key_is_gone_has_no_time_left() {

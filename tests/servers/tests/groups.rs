@@ -29,6 +29,8 @@ fn a_lock_that_has_lost_a_part_marks_no_part_as_done() {
     let short = us.lock("b").ttl(Duration::from_secs(1));
     let both = MultiRequest::new([eu.lock("a"), short.auto_extend(false)]);
     let guard = block_on(both.acquire()).unwrap();
+    // the shorter lease decides
+    assert!(guard.valid_until() <= Instant::now() + Duration::from_secs(1));
     block_on(guard.lost());
     block_on(guard.finish(Duration::from_hours(1)));
     assert_eq!(block_on(eu.inspect("a")).unwrap().holder, Holder::Free);
