@@ -183,6 +183,7 @@ fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
     for (restart_check, pause_ms, is_granted) in [
         (RestartCheck::Uptime, 4_999, true),
         (RestartCheck::Uptime, 5_000, false),
+        (RestartCheck::Strict, 5_000, false),
         // without a quarantine, tokens may fall anyway
         (RestartCheck::Off, 5_000, true),
     ] {
@@ -196,6 +197,10 @@ fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
             ..up(9_999)
         };
         world.ready_with(0, facts);
+        if restart_check == RestartCheck::Strict {
+            let arm = world.command(Operation::Arm);
+            world.answer(0, &arm, Said::Done);
+        }
         let request = AcquireRequest::new("job", max_ttl);
         world.set.acquire(world.now, request).unwrap();
         let command = world.command(Operation::Acquire);
@@ -1191,4 +1196,18 @@ fn a_try_asks_again_if_a_higher_token_would_win_the_tie_break() {
             failure(world.event());
         }
     }
+}
+
+/// The nodes may have lost their counters, and the ticket's token may be ahead of their clocks.
+#[test]
+fn an_adoption_proposes_a_token_above_that_of_its_ticket() {
+    let mut world = world(&[0, 0, 0]);
+    let owner = Owner::new(CLIENT_ID, 99);
+    let token = Some(FencingToken::new(EPOCH + 5_000_000));
+    let request = AcquireRequest {
+        adopts: Some(Detached { owner, token }),
+        ..World::request(Wait::Try)
+    };
+    world.set.acquire(world.now, request).unwrap();
+    assert!(world.command(Operation::HandOver).token > token);
 }

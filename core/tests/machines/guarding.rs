@@ -7,8 +7,8 @@ use quorlock_core::event::AcquireFailure;
 use quorlock_core::{AcquireRequest, Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
 
 use crate::support::{
-    Said, World, acquired, at, clock, encoded, failed, failure, guarded, millis, node, nodes,
-    quarantine, run_to, up,
+    Said, World, acquired, at, clock, config, encoded, failed, failure, guarded, millis, node,
+    nodes, quarantine, run_to, up,
 };
 
 /// The renewal repairs the node, or tells the holder that its lock is lost.
@@ -1022,4 +1022,49 @@ fn a_quarantine_that_has_ended_does_not_keep_a_new_server_from_clearing_a_clock(
     };
     world.ready_with(2, info);
     assert_eq!(world.set.problem(node(1)), None);
+}
+
+/// The clock may have jumped before the client connected, and the armed key survives a jump.
+#[test]
+fn an_armed_node_does_not_vote_if_its_clock_is_far_from_the_others() {
+    let mut world = guarded(3, RestartCheck::Strict);
+    for (index, ahead_us) in [0, 0, HOUR_US].into_iter().enumerate() {
+        connect_ahead(&mut world, index, ahead_us, 9_999);
+        let arm = world.command(Operation::Arm);
+        world.answer(index, &arm, Said::Done);
+    }
+    let cause = quarantine(&world, 2).cause;
+    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+}
+
+/// The longest lease is 30 s, and clocks may differ by 20 % and 2 ms. After a start, the uptime may also be a second too high.
+#[test]
+fn a_quarantine_allows_for_the_configured_drift() {
+    for (uptime, jump_us, left_ms) in [(0, 0, 37_214), (9_999, 3_000_000, 36_002)] {
+        let mut config = config(1);
+        config.restart_check = RestartCheck::Uptime;
+        (config.max_ttl, config.drift.ppm) = (Ttl::from_millis(30_000), 200_000);
+        let mut world = World::unconnected(&config);
+        connect_ahead(&mut world, 0, 0, uptime);
+        let sample = clock(&world, jump_us);
+        world.set.handle_clock(world.now, node(0), sample);
+        assert_eq!(quarantine(&world, 0).left, millis(left_ms));
+    }
+}
+
+/// The server's clock gains a second in ten.
+#[test]
+fn a_clock_that_gains_less_than_the_configured_drift_has_not_jumped() {
+    for (ppm, has_jumped) in [(50_000, true), (200_000, false)] {
+        let mut config = config(1);
+        config.restart_check = RestartCheck::Uptime;
+        (config.max_ttl, config.drift.ppm) = (Ttl::from_millis(30_000), ppm);
+        let mut world = World::unconnected(&config);
+        connect_ahead(&mut world, 0, 0, 9_999);
+        world.now = at(10_000);
+        let sample = clock(&world, 1_000_000);
+        world.set.handle_clock(world.now, node(0), sample);
+        let problem = world.set.problem(node(0));
+        assert_eq!(problem.is_some(), has_jumped, "{problem:?}");
+    }
 }

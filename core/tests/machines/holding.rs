@@ -653,20 +653,50 @@ fn an_extension_that_is_asked_for_while_one_is_pending_follows_it() {
     world.no_command();
 }
 
-/// While nodes are added, old clients need only a majority of the old nodes. So a majority of all nodes must not renew a lease.
-#[test]
-fn a_renewal_needs_the_configured_quorum() {
+/// A world with a lock on five nodes, of which four must vote, and the first renewal of that lock.
+fn renewal_by_four_of_five() -> (World, Command) {
     let mut config = config(5);
     config.quorum = Quorum::Votes(4);
     let mut world = World::with(&config);
     world.hold();
     let renewal = world.first_renewal();
+    (world, renewal)
+}
+
+/// While nodes are added, old clients need only a majority of the old nodes. So a majority of all nodes must not renew a lease.
+#[test]
+fn a_renewal_needs_the_configured_quorum() {
+    let (mut world, renewal) = renewal_by_four_of_five();
     for node in 2..5 {
         world.answer(node, &renewal, Said::Done);
     }
     world.no_event();
     world.answer(0, &renewal, Said::Done);
     assert!(matches!(world.event(), Event::Extended(_)));
+}
+
+#[test]
+fn a_lock_ends_as_soon_as_the_configured_quorum_can_not_have_its_key() {
+    let (mut world, renewal) = renewal_by_four_of_five();
+    world.answer(0, &renewal, Said::Missing);
+    world.answer(1, &renewal, Said::Missing);
+    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert!(matches!(world.event(), Event::Lost(it) if it.cause == LeaseLostCause::KeyMissing));
+}
+
+#[test]
+fn a_loss_is_told_shortly_before_the_end_of_a_renewed_lease() {
+    let mut config = config(1);
+    config.timing.lost_notice = millis(10);
+    let mut world = World::with(&config);
+    let lock = world.hold();
+    world.now = at(100);
+    world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+    let renewal = world.command(Operation::Extend);
+    world.answer(0, &renewal, Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+    world.set.handle_timeout(at(100 + VALIDITY - 10));
+    assert!(matches!(world.event(), Event::Lost(_)));
 }
 
 /// The third node may have renewed the lease just before it answered.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorlock_core::{
-    CommandError, Event, InspectFor, Owner, Problem, RequestError, StoredLock,
+    CommandError, Event, InspectFor, Owner, Problem, Quorum, RequestError, StoredLock,
     commands::{Answer, Operation},
     event::{Holder, Inspected},
 };
@@ -203,4 +203,30 @@ fn the_mark_of_a_job_is_unlocked_now_or_never() {
     world.ready(2);
     world.run_to(2_000);
     world.no_command();
+}
+
+#[test]
+fn a_holder_needs_the_configured_quorum() {
+    let mut config = config(5);
+    config.quorum = Quorum::Votes(4);
+    let mut world = World::with(&config);
+    world
+        .set
+        .inspect(world.now, "key", InspectFor::Holder, 0)
+        .unwrap();
+    let id = world.command(Operation::Inspect).id;
+    for index in 0..5 {
+        let lock = if index < 3 {
+            stored("a")
+        } else {
+            StoredLock::default()
+        };
+        world
+            .set
+            .handle_answer(at(1), node(index), id, Answer::Inspect(Ok(lock)));
+    }
+    assert_eq!(
+        inspected(&mut world).holder(),
+        Holder::Blocked(Some(millis(500)))
+    );
 }

@@ -1928,3 +1928,19 @@ fn unlocks_cannot_pile_up_releases_without_limit() {
         Err(RequestError::TooManyLocks { limit: 4 })
     );
 }
+
+#[test]
+fn an_unverified_release_allows_for_the_configured_drift() {
+    let mut config = config(1);
+    config.drift.ppm = 200_000;
+    let mut world = World::with(&config);
+    let lock = world.hold();
+    world.set.release(world.now, lock).unwrap();
+    world.command(Operation::Release);
+    world.run_to(2_000);
+    let until = at(1_202);
+    assert_eq!(
+        released(world.event()).verdict,
+        Verdict::Unverified { until }
+    );
+}

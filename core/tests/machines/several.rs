@@ -5,7 +5,7 @@ use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::server::HashSlot;
 use quorlock_core::{
     AcquireRequest, ClusterConfig, Config, Endpoint, Event, Fencing, FencingToken, Instant, Keys,
-    LockId, RequestError, Ttl, Wait,
+    LockId, RequestError, Ttl, TtlError, Wait,
 };
 
 use crate::support::told::{LEFT, connect, look_around, world_of};
@@ -818,4 +818,17 @@ fn many_latch_waiters_get_no_more_messages_until_they_have_lost_another_round() 
         }
         assert_eq!(subscribed, keys_given_up);
     }
+}
+
+/// A longer lease would outlast the quarantine of a restarted node.
+#[test]
+fn a_lock_of_several_keys_has_no_longer_lease_than_the_longest() {
+    let (max, ttl) = (Ttl::from_millis(1_000), Ttl::from_millis(1_001));
+    let mut world = World::with(&Config {
+        max_ttl: max,
+        ..config(1)
+    });
+    let request = AcquireRequest::all(Keys::new(["a", "b"]).unwrap(), ttl);
+    let refused = RequestError::Ttl(TtlError::AboveMax { ttl, max });
+    assert_eq!(world.set.acquire(world.now, request), Err(refused));
 }
