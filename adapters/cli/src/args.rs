@@ -898,11 +898,19 @@ pub(crate) mod tests {
         assert_eq!(run.nodes.max_ttl.as_millis(), 10_000);
         assert_eq!(run.votes.fencing, Fencing::On);
         assert!(!run.votes.fair);
+        assert_eq!(run.nodes.shard_by, Placement::Rendezvous);
         assert_eq!(run.ttl().as_millis(), 10_000);
         assert_eq!(run.wait(), Duration::from_mins(1));
         assert_eq!(run.kill_after, Duration::from_secs(5));
         assert_eq!(run.command, ["true"]);
         assert!(run.nodes.nodes.is_empty() && run.embedded.is_none() && !run.quiet && !run.json);
+    }
+
+    /// With another placement, the command and a program would lock one key on different shards.
+    #[test]
+    fn slot_is_the_placement_by_hash_slot() {
+        let run = parse(&["--shard-by=slot", "demo", "true"]).unwrap();
+        assert_eq!(run.nodes.shard_by, Placement::HashSlot);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use quorlock_tests::servers::{Fleet, Options};
 use quorlock_tests::turn;
 use serde_json::Value;
 
-use super::support::{Outcome, named, outcome, run_on};
+use super::support::{Outcome, named, outcome, quorlock_on, run_on};
 
 fn run(fleet: &Fleet, options: &[&str]) -> Outcome {
     let command = ["key", "--", "echo", "ran"];
@@ -138,6 +138,8 @@ fn a_server_that_evicts_is_refused_unless_it_is_accepted() {
     assert!(refused.stderr.contains("allkeys-lru"), "{}", refused.stderr);
     let accepted = run(&fleet, &["--accept-eviction"]);
     assert_eq!(accepted.stdout, "ran\n", "{}", accepted.stderr);
+    let listed = outcome(quorlock_on("list", &fleet.urls(), &["--accept-eviction"]));
+    assert_eq!(listed.code(), 0, "{}", listed.stderr);
 }
 
 #[test]

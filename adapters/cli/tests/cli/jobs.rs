@@ -679,3 +679,32 @@ fn a_host_says_that_the_job_may_be_done() {
         "{error}"
     );
 }
+
+#[test]
+fn a_job_that_was_killed_or_not_started_is_not_done() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let run = |words: &[&str]| {
+        outcome(run_on(
+            &fleet.urls(),
+            &[&["--every=1h", "key"], words].concat(),
+        ))
+    };
+    assert_eq!(run(&["/missing"]).code(), 127);
+    assert_eq!(run(&["sh", "-c", "kill -9 $$"]).code(), 137);
+    assert_eq!(run(&["echo", "ran"]).stdout, "ran\n");
+}
+
+#[test]
+fn permits_and_jobs_have_the_lease_of_the_option() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    for mode in ["--permits=2", "--every=1h"] {
+        let ran = outcome(run_on(
+            &fleet.urls(),
+            &[mode, "--ttl=5s", "--json", "key", "true"],
+        ));
+        let valid_for_ms = ran.event("acquired")["valid_for_ms"].as_f64().unwrap();
+        assert!(valid_for_ms < 5_000.0, "{mode}: {valid_for_ms}");
+    }
+}

@@ -673,3 +673,25 @@ fn parent(of: Pid) -> Pid {
     let (_, fields) = stat.rsplit_once(") ").unwrap();
     Pid::from_raw(fields.split(' ').nth(1).unwrap().parse().unwrap()).unwrap()
 }
+
+#[test]
+fn a_long_kill_after_ends_with_the_lease_if_quorlock_is_killed() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "trap '' TERM; echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
+    let running = run_script(&fleet, &marks, &["--ttl=4s", "--kill-after=10s"], script);
+    let pid = marks.pid("pid");
+    running.signal(Signal::KILL);
+    wait_for_death(pid);
+    assert!(pttl(&fleet[0], "key") > 0, "the lease had ended before");
+}
+
+/// The step ignores `SIGTERM`. A renewal comes before the time for `SIGKILL`, and must not postpone it.
+#[test]
+fn a_renewal_does_not_save_the_steps_of_a_killed_script() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "trap '' TERM; touch work; while [ -e work ]; do sleep 0.05; done & kill -9 $$";
+    let running = run_script(&fleet, &marks, &["--ttl=6s", "--kill-after=3s"], script);
+    assert_eq!(running.finish().code(), 137);
+}

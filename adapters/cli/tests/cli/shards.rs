@@ -185,3 +185,14 @@ fn a_quorum_that_does_not_fit_a_shard_names_it() {
         assert!(told.stderr.contains("shard one: 2 is"), "{}", told.stderr);
     }
 }
+
+/// The URLs of the shards may have passwords.
+#[test]
+fn the_command_does_not_get_the_shards() {
+    let ran = on_shards(
+        "a=redis://:secret@x b=y",
+        &["run", "--embedded=1", "key", "env"],
+    );
+    assert!(ran.stdout.contains("QUORLOCK_KEY=key"), "{}", ran.stderr);
+    assert!(!ran.stdout.contains("QUORLOCK_SHARDS"));
+}

@@ -264,6 +264,9 @@ fn a_holder_reconnects_with_its_last_password() {
         spoil(&file).unwrap();
         disconnect(&mut admin);
     }
+    fs::write(&file, "new").unwrap();
+    admin.order(&["CONFIG", "SET", "requirepass", "new"]);
+    disconnect(&mut admin);
     assert_still_held(running, &marks);
 }
 
@@ -430,5 +433,25 @@ fn a_password_in_the_wrong_place_is_not_shown() {
     ] {
         let ran = outcome(run_on(&[], &["--embedded=1", key, "true", URL]));
         assert_eq!(ran.code(), 0, "{key}: {}", ran.stderr);
+    }
+}
+
+/// The user expects encryption, and the first bytes would have the password.
+#[test]
+fn each_option_for_tls_needs_a_url_with_tls() {
+    for options in [
+        &["--server-name=a"][..],
+        &["--cert-file=/dev/null", "--key-file=/dev/null"],
+    ] {
+        let told = outcome(quorlock_on(
+            "status",
+            &["redis://127.0.0.1:1".to_owned()],
+            options,
+        ));
+        assert!(
+            told.stderr.contains("no URL has TLS"),
+            "{options:?}: {}",
+            told.stderr
+        );
     }
 }
