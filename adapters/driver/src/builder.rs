@@ -338,6 +338,12 @@ mod tests {
     }
 
     #[test]
+    fn the_core_gets_the_limit_of_handovers() {
+        let builder = Builder::new(|| Err(io::Error::other("none here")));
+        assert_eq!(builder.max_handovers(3).config.max_handovers, 3);
+    }
+
+    #[test]
     fn what_cannot_work_is_refused_by_name() {
         let many: Vec<_> = (1..=65).map(|port| format!("redis://h:{port}")).collect();
         let many: Vec<_> = many.iter().map(String::as_str).collect();

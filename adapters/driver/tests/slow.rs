@@ -367,3 +367,19 @@ fn a_lock_that_its_holder_has_seen_lost_is_not_renewed() {
     let again = client.lock("held").acquire().boxed();
     assert!(world.finish(vec![again], BLOCKED).remove(0).is_ok());
 }
+
+/// The holder has stopped its work, so the job is not done.
+#[test]
+fn a_lock_that_its_holder_has_seen_lost_leaves_no_mark() {
+    let (world, client, guard) = with_late_renewal();
+    assert!(!guard.is_held());
+    world.finish(
+        vec![guard.finish(Duration::from_mins(1)).boxed()],
+        ROUND_TRIP,
+    );
+    let again = client
+        .lock("held")
+        .acquire_within(Duration::from_secs(10))
+        .boxed();
+    assert!(world.finish(vec![again], BLOCKED).remove(0).is_ok());
+}

@@ -240,3 +240,21 @@ fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
         assert_eq!(client.nodes().first().unwrap().name, name);
     }
 }
+
+/// The program uses the connection too.
+#[tokio::test]
+async fn commands_that_would_change_the_connection_are_not_sent() {
+    for name in ["AUTH", "CLIENT", "HELLO", "SELECT", "SUBSCRIBE"] {
+        let mut stream = stream_with([Ok(Value::Nil), Ok(Value::Nil)].into());
+        let command = redis::cmd(name).arg("1").get_packed_command();
+        assert!(
+            stream
+                .poll_write(&mut Context::from_waker(Waker::noop()), &command)
+                .is_ready()
+        );
+        assert!(
+            matches!(read(&mut *stream), Poll::Ready(Ok(it)) if it.starts_with(b"-ERR")),
+            "{name}"
+        );
+    }
+}

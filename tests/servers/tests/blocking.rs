@@ -256,3 +256,44 @@ fn run_and_lead_return_after_the_release() {
     client.lead("scheduler", |_| ()).unwrap();
     assert_eq!(keys(&fleet[0]), [""; 0]);
 }
+
+/// After the end of the lease, the release shows no loss. So `run` must check the guard itself.
+#[test]
+fn work_fails_if_its_lease_has_ended() {
+    let fleet = Fleet::start(1);
+    let lock = client(&fleet).lock("key").ttl(Duration::from_secs(1));
+    let run = lock.run(|guard| {
+        fleet[0].pause();
+        guard.lost_within(Duration::MAX)
+    });
+    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+}
+
+#[test]
+fn jobs_and_permits_keep_their_settings() {
+    let fleet = Fleet::start(1);
+    let (client, lease) = (client(&fleet), Duration::from_secs(3));
+    let job = client
+        .job("job")
+        .at_least(Duration::from_mins(1))
+        .ttl(lease);
+    let run = || job.clone().run(|it| Ok::<_, u8>(it.ttl())).unwrap();
+    assert_eq!(run(), JobRun::Done(lease));
+    assert!(matches!(run(), JobRun::DoneElsewhere(it) if it > Duration::from_secs(50)));
+    let permit = client.semaphore("gpu", 1).ttl(lease).acquire().unwrap();
+    assert_eq!(permit.ttl(), lease);
+}
+
+#[test]
+fn a_waiter_gives_up_after_its_patience() {
+    let fleet = Fleet::start(1);
+    let (client, patience) = (client(&fleet), Duration::from_millis(200));
+    let (permits, lock) = (client.semaphore("gpu", 1), client.lock("key"));
+    let _held = (permits.acquire().unwrap(), lock.clone().acquire().unwrap());
+    for refused in [
+        permits.acquire_within(patience),
+        lock.acquire_within(patience),
+    ] {
+        assert!(refused.unwrap_err().refusal().unwrap().waited >= patience);
+    }
+}

@@ -492,3 +492,25 @@ fn the_nodes_of_a_cluster_are_found_over_tls() {
         }
     });
 }
+
+#[test]
+fn all_authorities_of_a_text_are_trusted_until_a_later_call_replaces_them() {
+    let ([good, other], port) = ([None; 2].map(Certificates::new), ports::free());
+    let _server = start(&good.secure(Options::new().with_line("tls-auth-clients no"), port));
+    let (url, other_pem) = (&format!("rediss://127.0.0.1:{port}"), other.read("ca.pem"));
+    let both = Tls::new()
+        .ca(&[other_pem.clone(), good.read("ca.pem")].concat())
+        .unwrap();
+    block_on(build(quorlock_tokio::builder(), url, both.clone()).ready(SOON)).unwrap();
+    let file = Tls::new().ca_file(good.path("ca.pem")).unwrap();
+    let replaced = [
+        both.clone().ca(&other_pem),
+        both.ca_file(other.path("ca.pem")),
+        file.ca(&other_pem),
+    ];
+    thread::scope(|scope| {
+        for tls in replaced {
+            scope.spawn(move || assert_complaint(url, tls.unwrap(), "certificate is unknown"));
+        }
+    });
+}

@@ -2822,3 +2822,43 @@ fn a_full_client_does_not_hide_that_waiting_helps() {
         !world.run(waiter).unwrap_err().is_final()
     }));
 }
+
+#[test]
+fn work_is_stopped_when_its_lease_ends() {
+    for is_job in [false, true] {
+        let world = Hosts::new(1, 0);
+        let [client] = connected(&world);
+        let nodes = world.clone();
+        let work = async move {
+            nodes.freeze(0, INTERVAL * 2);
+            nodes.sleep(INTERVAL).await;
+            Ok::<_, Infallible>(())
+        };
+        let error = if is_job {
+            world.run(client.job("key").ttl(SECOND).run(work)).err()
+        } else {
+            world.run(client.lock("key").ttl(SECOND).run(work)).err()
+        };
+        assert!(matches!(error, Some(RunError::Lost(_))), "{error:?}");
+        assert!(world.time() < SECOND * 3, "{:?}", world.time());
+    }
+}
+
+/// Otherwise the mark could reach into the next tick.
+#[test]
+fn the_time_of_the_work_is_taken_from_the_mark() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    let (job, clock) = (client.job("job").every(INTERVAL), world.clone());
+    let work = async move {
+        clock.sleep(SECOND * 20).await;
+        Ok::<_, Infallible>(())
+    };
+    assert_eq!(world.run(job.clone().run(work)), Ok(JobRun::Done(())));
+    let next = world.run(job.run(async { Ok::<_, Infallible>(()) }));
+    let is_rest = |left: Duration| (left + SECOND * 20).abs_diff(INTERVAL / 2) < SECOND;
+    assert!(
+        matches!(next, Ok(JobRun::DoneElsewhere(left)) if is_rest(left)),
+        "{next:?}"
+    );
+}

@@ -43,6 +43,18 @@ fn each_reader_gets_the_events_of_all_locks_in_their_order() {
         world.delete(0, "d");
         guard.lost().await;
         guard.release().await;
+        let text = client.metrics().to_string();
+        for (name, count) in [
+            ("expired", 1),
+            ("renewals_failed", 1),
+            ("renewed", 1),
+            ("unverified", 0),
+        ] {
+            assert!(
+                text.contains(&format!("\nquorlock_{name}_total {count}\n")),
+                "{text}"
+            );
+        }
         // the stream does not keep the client open
         drop(client);
         let seen = busy.await;
