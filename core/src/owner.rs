@@ -173,4 +173,13 @@ mod tests {
             assert_eq!(client.is_made_up(), made_up, "{id:x}");
         }
     }
+
+    /// Another version would take another text for a holder, and run the job again.
+    #[test]
+    fn the_mark_of_a_job_stays_as_it_is() {
+        assert_eq!(
+            Owner::DONE.to_string(),
+            "71756f726c6f636b3a20646f6e652e20-00000000000"
+        );
+    }
 }

@@ -180,3 +180,18 @@ impl Request {
         self
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Another version may read the ticket. And no ticket may adopt the mark of a job.
+    #[test]
+    fn the_text_of_a_ticket_stays_as_it_is() {
+        let text = |owner: &str| format!("quorlock-ticket-1:a%3Ab:10000:17:5:{owner}");
+        let read = |text: &str| text.parse::<Ticket>().map(|it| it.to_string());
+        let valid = text(&format!("{}-0000000000v", "1".repeat(32)));
+        assert_eq!(read(&valid).as_ref(), Ok(&valid));
+        assert_eq!(read(&text(&Owner::DONE.to_string())), Err(TicketError));
+    }
+}

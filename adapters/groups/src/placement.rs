@@ -139,6 +139,7 @@ mod tests {
     /// These results must never change: otherwise clients of two versions would look for a key on different shards.
     #[test]
     fn placements_stay_as_they_are() {
+        assert_eq!(Placement::default(), Placement::Rendezvous);
         let places = |placement: Placement| {
             let keys = (0..12).map(|id| format!("job-{id}"));
             let place = |key: String| placement.place(key.as_bytes(), &SHARDS);

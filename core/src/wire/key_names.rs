@@ -183,4 +183,13 @@ mod tests {
             assert_eq!(key_of_channel(other), None, "{}", other.escape_ascii());
         }
     }
+
+    /// If two versions used different sets, tokens could fall. Several tags have the slot of this key.
+    #[test]
+    fn the_counters_of_a_slot_keep_their_name() {
+        assert_eq!(
+            bulk(|out| encode_counters(out, b"job-0", true)),
+            b"quorlock:tokens:B3f"
+        );
+    }
 }

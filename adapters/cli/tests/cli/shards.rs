@@ -196,3 +196,25 @@ fn the_command_does_not_get_the_shards() {
     assert!(ran.stdout.contains("QUORLOCK_KEY=key"), "{}", ran.stderr);
     assert!(!ran.stdout.contains("QUORLOCK_SHARDS"));
 }
+
+/// All versions must choose the same shard. The error about the quorum names it, so the test needs no servers.
+#[test]
+fn keys_stay_on_their_shards() {
+    for (placement, places) in [
+        ("modulo", [0, 1, 0, 1, 0, 1]),
+        ("rendezvous", [1, 0, 0, 1, 1, 0]),
+    ] {
+        for (id, place) in places.into_iter().enumerate() {
+            let words = [
+                "status",
+                "--quorum=2",
+                "--shard-by",
+                placement,
+                &format!("job-{id}"),
+            ];
+            let told = on_shards("us=127.0.0.1:1 EU=127.0.0.1:2", &words).stderr;
+            let shard = format!("shard {}: 2 is", ["us", "EU"][place]);
+            assert!(told.contains(&shard), "{placement} {id}: {told}");
+        }
+    }
+}
