@@ -262,4 +262,17 @@ mod tests {
             assert_eq!(deadline.kill.since(now), ms(expected), "{left} ms are left");
         }
     }
+
+    /// The timer is absolute. On another clock, it would fire late by the time of all earlier suspends.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_timer_uses_the_same_clock() -> io::Result<()> {
+        use std::os::fd::AsRawFd;
+        let poll = DeadlinePoll::new()?;
+        let info =
+            std::fs::read_to_string(format!("/proc/self/fdinfo/{}", poll.timer.as_raw_fd()))?;
+        // 7 is `CLOCK_BOOTTIME`
+        assert!(info.contains("clockid: 7\n"), "{info}");
+        Ok(())
+    }
 }

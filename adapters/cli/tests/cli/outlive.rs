@@ -9,12 +9,15 @@ use std::time::UNIX_EPOCH;
 
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::{make_pipe, turn};
-use rustix::process::{Pid, Resource, Rlimit, Signal, getpgid, kill_process, prlimit};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getpgid, kill_process, kill_process_group, prlimit,
+};
 
 use super::support::{
     Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_preloaded,
     run_script, state, through, wait_for_death, wait_until,
 };
+use super::terminal::Shell;
 
 #[test]
 fn the_command_dies_with_quorlock() {
@@ -694,4 +697,45 @@ fn a_renewal_does_not_save_the_steps_of_a_killed_script() {
     let script = "trap '' TERM; touch work; while [ -e work ]; do sleep 0.05; done & kill -9 $$";
     let running = run_script(&fleet, &marks, &["--ttl=6s", "--kill-after=3s"], script);
     assert_eq!(running.finish().code(), 137);
+}
+
+/// `timeout -s KILL` and the runners of CI kill a whole group.
+#[test]
+fn the_keeper_survives_the_end_of_the_group_of_quorlock() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sleep 90 & echo $! > part; mv part step; wait";
+    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    command.current_dir(marks.directory()).process_group(0);
+    let running = Running::start(command);
+    let step = marks.pid("step");
+    kill_process_group(running.pid(), Signal::KILL).unwrap();
+    wait_for_death(step);
+}
+
+/// `--background leave` spares only the steps of a command that has ended by itself.
+#[test]
+fn a_lost_lock_leaves_no_step_running() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "sh -c 'trap \"\" TERM; echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done' & wait";
+    let running = run_script(&fleet, &marks, &["--ttl=2s", "--background=leave"], script);
+    let step = marks.pid("pid");
+    fleet[0].pause();
+    assert_eq!(running.finish().code(), 74);
+    assert!(!lives(step));
+}
+
+/// In a terminal, the steps are in the same group as a process that `quorlock` has inherited.
+#[test]
+fn steps_in_the_job_of_a_sidecar_are_killed_after_the_death_of_the_keeper() {
+    let _turn = turn::take();
+    let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    let script = "sleep 90 & echo $! > part; mv part step; wait";
+    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+    shell.press("sh -c 'sleep 90 & echo $! > sidecar; exec sh start'\n");
+    let step = shell.marks().pid("step");
+    kill_process(parent(parent(step)), Signal::KILL).unwrap();
+    wait_for_death(step);
+    kill_process(shell.marks().pid("sidecar"), Signal::KILL).unwrap();
 }
