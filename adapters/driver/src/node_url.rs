@@ -1067,4 +1067,18 @@ mod tests {
             text.parse::<NodeUrl>().unwrap();
         }
     }
+
+    #[test]
+    fn the_database_may_be_a_parameter() {
+        assert_eq!(parse("redis://h?db=3").config.database, 3);
+    }
+
+    #[cfg(feature = "tls-no-provider")]
+    #[test]
+    fn the_schemes_of_valkey_have_tls_too() {
+        for url in ["valkeys://:secret@h", "valkeys+sentinel://:secret@h/orders"] {
+            assert!(parse(url).config.tls, "{url}");
+        }
+        assert_refused(&[("valkeys:u:secret@h", "must begin with its scheme")]);
+    }
 }

@@ -955,3 +955,20 @@ fn missing_replicas_do_not_hide_that_a_node_is_full() {
     );
     assert!(are_right, "{warnings:?}");
 }
+
+/// The primary dies during `WAIT`, so perhaps no replica has the key of the next owner.
+#[test]
+fn a_handover_of_a_missing_key_grants_nothing_if_its_wait_has_no_answer() {
+    let mut wire = one();
+    let lock = held_by_both(&mut wire);
+    wire.acquire();
+    wire.client.release(wire.now, lock).unwrap();
+    assert!(wire.sent().contains(script::HANDOVER.sha));
+    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
+    wire.break_off("failover");
+    let events = wire.events();
+    assert!(
+        !events.iter().any(|it| matches!(it, Event::Acquired(_))),
+        "{events:?}"
+    );
+}

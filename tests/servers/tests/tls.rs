@@ -434,6 +434,10 @@ fn a_primary_is_found_through_sentinels_over_tls() {
         let guard = client.lock("k").acquire_within(SOON).await.unwrap();
         assert_eq!(guard.release().await.verdict, Verdict::Verified);
     });
+    // the settings apply to each sentinel, and not only to the first
+    let second = format!("rediss+sentinel://127.0.0.1:1/orders?sentinel=127.0.0.1:{sentinel_port}");
+    let other = build(quorlock_tokio::builder(), &second, settings(&certificates));
+    drop(block_on(other.lock("other").acquire_within(SOON)).unwrap());
     let without_tls = url.replace("rediss", "redis");
     let as_node = format!("rediss://127.0.0.1:{sentinel_port}");
     let plain_port = format!("rediss+sentinel://{}/orders", sentinel.address());

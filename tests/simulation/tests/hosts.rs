@@ -2862,3 +2862,42 @@ fn the_time_of_the_work_is_taken_from_the_mark() {
         "{next:?}"
     );
 }
+
+/// A host is paused twice, each time for less than the mark lasts. Its answer "no mark" is older than the first pause.
+#[test]
+fn a_look_for_the_mark_is_as_old_as_its_question() {
+    let world = Hosts::new(1, 0);
+    let [first, second] = connected(&world);
+    let turn = world.clone().run(async move {
+        let guard = first.lock("job").acquire().await.unwrap();
+        let job = second.job("job").every(INTERVAL);
+        let mut turn = pin!(job.acquire_within(INTERVAL));
+        assert!(within(&world, SECOND / 2, &mut turn).await.is_none());
+        world.sleep(SECOND).await;
+        // the host asks, and reads the answer only 4 s later
+        assert!(within(&world, Duration::ZERO, &mut turn).await.is_none());
+        world.sleep(SECOND / 10).await;
+        guard.finish(INTERVAL / 8).await;
+        world.sleep(SECOND * 4).await;
+        assert!(within(&world, Duration::ZERO, &mut turn).await.is_none());
+        world.sleep(SECOND * 5).await;
+        turn.await
+    });
+    assert!(
+        matches!(turn, Err(AcquireError::MayBeDone { .. })),
+        "{turn:?}"
+    );
+}
+
+#[test]
+fn a_ticket_has_the_token_and_the_rest_of_the_lease() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    let lock = client.lock("key").ttl(SECOND * 8).auto_extend(false);
+    let guard = world.run(lock.acquire()).unwrap();
+    pass(&world, SECOND * 6);
+    let token = guard.token().unwrap().to_string();
+    let ticket = guard.detach().unwrap();
+    assert!(ticket.ends() < std::time::SystemTime::now() + SECOND * 2);
+    assert_eq!(ticket.to_string().split(':').nth(4), Some(&*token));
+}
