@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Another version would take another text for a holder, and run the job again.
+    /// If the text changed, another version would mistake the mark for a holder, and run the job again.
     #[test]
     fn the_mark_of_a_job_stays_as_it_is() {
         assert_eq!(

@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_gives_up_after_its_milliseconds() {
+    fn a_waiter_gives_up_when_its_wait_is_over() {
         let (mut client, mut sockets) = (client(), Sockets::new(1));
         acquire(&mut client, b"a");
         next_event(&mut client, &mut sockets);

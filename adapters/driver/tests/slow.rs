@@ -40,7 +40,7 @@ struct State {
     connections: usize,
     /// The runtime has not polled its sockets and timers since this time.
     busy_since: Option<Instant>,
-    /// The longest time for which a task has begun to wait on a timer.
+    /// The longest time that was left on a timer when a task polled it.
     longest_sleep: Duration,
 }
 

@@ -278,7 +278,7 @@ fn a_waker_that_panics_in_a_cancel_gives_no_false_guard() {
     let _is_pending = Polled::start(client.lock([0]).try_acquire());
 }
 
-/// The client's task wakes a few callers itself. Of many, it wakes the first one, and that one wakes the others.
+/// If there are few callers, the client's task wakes them all. If there are many, it wakes the first, which wakes the others.
 #[test]
 fn a_waker_that_panics_harms_no_other_caller() {
     for count in [2, 10] {

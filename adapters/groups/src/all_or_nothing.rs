@@ -180,8 +180,8 @@ impl AllOrNothing {
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
     /// waits for up to the whole patience. But it always waits at least three times as long as its last try has taken, if the
     /// patience allows that. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are
-    /// granted. If both `wait` and `patience` are endless, a caller that holds a part only tries the others. An endless wait for
-    /// them could deadlock.
+    /// granted. If both `wait` and `patience` are endless, a caller that holds a part tries the other parts, but does not
+    /// wait for them. An endless wait could deadlock.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles

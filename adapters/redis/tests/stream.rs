@@ -241,7 +241,7 @@ fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
     }
 }
 
-/// The program uses the connection too.
+/// The program shares the connection, so the client must not change its state.
 #[tokio::test]
 async fn commands_that_would_change_the_connection_are_not_sent() {
     for name in ["AUTH", "CLIENT", "HELLO", "SELECT", "SUBSCRIBE"] {

@@ -169,8 +169,8 @@ where
         if !Handle::try_current().is_ok_and(|it| it.runtime_flavor() == MultiThread) {
             return Poll::Pending;
         }
-        // With several workers, a yield does not poll the sockets if another worker has begun to. That worker may be paused,
-        // and then tokio does not know what has arrived. So ask the system.
+        // A yield does not poll the sockets while another worker polls them. If that worker is paused, tokio does not know what
+        // has arrived. So read the socket directly.
         match (&*SockRef::from(&self.0)).read(buffer) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
             result => Poll::Ready(result),

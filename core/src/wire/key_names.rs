@@ -184,7 +184,8 @@ mod tests {
         }
     }
 
-    /// If two versions used different sets, tokens could fall. Several tags have the slot of this key.
+    /// If two versions stored the counters under different names, tokens could fall. Several names have the slot of this key, and
+    /// all versions must choose the same one.
     #[test]
     fn the_counters_of_a_slot_keep_their_name() {
         assert_eq!(

@@ -628,7 +628,7 @@ fn a_request_for_several_keys_does_not_queue() {
     let request = AcquireRequest::all(keys, Ttl::from_millis(1_000));
     let error = world.set.acquire(world.now, request.clone()).unwrap_err();
     assert_eq!(error, RequestError::SeveralInQueues);
-    // the error advises this, and the request's own setting wins
+    // the error advises `Fairness::Off`, and the request's setting overrides the client's
     let fairness = Some(Fairness::Off);
     let request = AcquireRequest {
         fairness,

@@ -676,7 +676,7 @@ fn a_renewal_needs_the_configured_quorum() {
 }
 
 #[test]
-fn a_lock_ends_as_soon_as_the_configured_quorum_can_not_have_its_key() {
+fn a_lock_is_lost_as_soon_as_too_few_nodes_have_its_key() {
     let (mut world, renewal) = renewal_by_four_of_five();
     world.answer(0, &renewal, Said::Missing);
     world.answer(1, &renewal, Said::Missing);

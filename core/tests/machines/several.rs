@@ -822,7 +822,7 @@ fn many_latch_waiters_get_no_more_messages_until_they_have_lost_another_round() 
 
 /// A longer lease would outlast the quarantine of a restarted node.
 #[test]
-fn a_lock_of_several_keys_has_no_longer_lease_than_the_longest() {
+fn a_lock_of_several_keys_refuses_a_lease_above_max_ttl() {
     let (max, ttl) = (Ttl::from_millis(1_000), Ttl::from_millis(1_001));
     let mut world = World::with(&Config {
         max_ttl: max,

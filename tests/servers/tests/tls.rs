@@ -498,7 +498,7 @@ fn the_nodes_of_a_cluster_are_found_over_tls() {
 }
 
 #[test]
-fn all_authorities_of_a_text_are_trusted_until_a_later_call_replaces_them() {
+fn the_client_trusts_all_authorities_of_the_last_setting_and_no_others() {
     let ([good, other], port) = ([None; 2].map(Certificates::new), ports::free());
     let _server = start(&good.secure(Options::new().with_line("tls-auth-clients no"), port));
     let (url, other_pem) = (&format!("rediss://127.0.0.1:{port}"), other.read("ca.pem"));

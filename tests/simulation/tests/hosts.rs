@@ -2846,7 +2846,7 @@ fn work_is_stopped_when_its_lease_ends() {
 
 /// Otherwise the mark could reach into the next tick.
 #[test]
-fn the_time_of_the_work_is_taken_from_the_mark() {
+fn the_mark_is_shorter_by_the_time_of_the_work() {
     let world = Hosts::new(1, 0);
     let [client] = connected(&world);
     let (job, clock) = (client.job("job").every(INTERVAL), world.clone());
@@ -2863,9 +2863,10 @@ fn the_time_of_the_work_is_taken_from_the_mark() {
     );
 }
 
-/// A host is paused twice, each time for less than the mark lasts. Its answer "no mark" is older than the first pause.
+/// A host is paused twice, each time for less than the mark lasts. It asks for the mark before the first pause, so the answer
+/// "no mark" is too old to trust.
 #[test]
-fn a_look_for_the_mark_is_as_old_as_its_question() {
+fn the_age_of_an_answer_about_the_mark_counts_from_the_question() {
     let world = Hosts::new(1, 0);
     let [first, second] = connected(&world);
     let turn = world.clone().run(async move {

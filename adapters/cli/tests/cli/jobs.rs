@@ -696,7 +696,7 @@ fn a_job_that_was_killed_or_not_started_is_not_done() {
 }
 
 #[test]
-fn permits_and_jobs_have_the_lease_of_the_option() {
+fn the_ttl_option_applies_to_permits_and_jobs() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     for mode in ["--permits=2", "--every=1h"] {

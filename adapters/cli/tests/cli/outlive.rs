@@ -678,7 +678,7 @@ fn parent(of: Pid) -> Pid {
 }
 
 #[test]
-fn a_long_kill_after_ends_with_the_lease_if_quorlock_is_killed() {
+fn the_command_dies_before_the_lease_ends_despite_a_long_kill_after() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let script = "trap '' TERM; echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
@@ -701,7 +701,7 @@ fn a_renewal_does_not_save_the_steps_of_a_killed_script() {
 
 /// `timeout -s KILL` and the runners of CI kill a whole group.
 #[test]
-fn the_keeper_survives_the_end_of_the_group_of_quorlock() {
+fn the_keeper_ends_the_steps_if_the_group_of_quorlock_is_killed() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let script = "sleep 90 & echo $! > part; mv part step; wait";
@@ -728,7 +728,7 @@ fn a_lost_lock_leaves_no_step_running() {
 
 /// In a terminal, the steps are in the same group as a process that `quorlock` has inherited.
 #[test]
-fn steps_in_the_job_of_a_sidecar_are_killed_after_the_death_of_the_keeper() {
+fn quorlock_kills_steps_that_share_a_group_with_a_sidecar_if_the_keeper_dies() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
     let script = "sleep 90 & echo $! > part; mv part step; wait";

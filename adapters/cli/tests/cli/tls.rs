@@ -246,9 +246,9 @@ fn a_password_comes_from_a_file() {
     assert!(missing.stderr.contains("/none"), "{}", missing.stderr);
 }
 
-/// The file is empty while it is rewritten, and then it is missing.
+/// The file is empty while it is rewritten, then it is missing, and then it has a new password.
 #[test]
-fn a_holder_reconnects_with_its_last_password() {
+fn a_holder_reconnects_with_the_last_password_that_it_could_read() {
     let _turn = turn::take();
     let (server, marks) = (
         Server::start(&Options::new().with_password("s3cret")),
@@ -436,7 +436,7 @@ fn a_password_in_the_wrong_place_is_not_shown() {
     }
 }
 
-/// The user expects encryption, and the first bytes would have the password.
+/// The user expects encryption. Without TLS, the client would send the password in plain text.
 #[test]
 fn each_option_for_tls_needs_a_url_with_tls() {
     for options in [

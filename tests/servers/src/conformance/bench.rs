@@ -130,8 +130,7 @@ pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     assert!(holds_within(HANG, condition), "{what}: not within {HANG:?}");
 }
 
-/// Waits until these servers have no keys, for half of the default lease. With a longer wait, a key that is never released would
-/// pass too.
+/// Waits at most 5 s until these servers have no keys. That is half of the default lease, so a key with that lease can't just expire.
 pub fn wait_for_releases(servers: &[Server]) {
     let are_gone = holds_within(Duration::from_secs(5), || all_keys(servers).is_empty());
     assert!(are_gone, "keys are left: {:?}", all_keys(servers));

@@ -120,7 +120,7 @@ pub fn replies_are_read_when_the_runtime_stood_still(adapter: &dyn Adapter) {
 
 /// Only the thread that polls the sockets is paused. If the runtime has another thread, that one runs the client's task.
 pub fn replies_are_read_when_the_reactor_stood_still(adapter: &dyn Adapter) {
-    /// A reactor calls the wakers of its timers, so this one blocks it.
+    /// A waker that sleeps. The reactor calls the wakers of its timers, so this waker blocks the reactor.
     struct Blocks;
 
     impl Wake for Blocks {
