@@ -18,7 +18,7 @@ use quorlock_blocking::{
     AcquireError, BlockingClient, BlockingGuard, Builder, Holder, JobRun, LostCause, RunError,
     TokioRuntime, builder,
 };
-use quorlock_tests::connection::keys;
+use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Server};
@@ -264,7 +264,7 @@ fn work_fails_if_its_lease_has_ended() {
     let lock = client(&fleet).lock("key").ttl(Duration::from_secs(1));
     let run = lock.run(|guard| {
         fleet[0].pause();
-        guard.lost_within(Duration::MAX)
+        guard.lost_within(Duration::from_secs(20))
     });
     assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
 }
@@ -289,7 +289,10 @@ fn a_waiter_gives_up_after_its_patience() {
     let fleet = Fleet::start(1);
     let (client, patience) = (client(&fleet), Duration::from_millis(200));
     let (permits, lock) = (client.semaphore("gpu", 1), client.lock("key"));
-    let _held = (permits.acquire().unwrap(), lock.clone().acquire().unwrap());
+    // these keys expire, so a waiter that ignores its patience does not hang
+    for key in ["gpu#0", "key"] {
+        Connection::to(&fleet[0]).order(&["SET", key, "other", "PX", "20000"]);
+    }
     for refused in [
         permits.acquire_within(patience),
         lock.acquire_within(patience),

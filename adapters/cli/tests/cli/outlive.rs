@@ -699,12 +699,16 @@ fn a_renewal_does_not_save_the_steps_of_a_killed_script() {
     assert_eq!(running.finish().code(), 137);
 }
 
+/// A script that waits for one step. The step ends when the test removes its directory.
+const WITH_STEP: &str =
+    "touch work; while [ -e work ]; do sleep 0.05; done & echo $! > part; mv part step; wait";
+
 /// `timeout -s KILL` and the runners of CI kill a whole group.
 #[test]
 fn the_keeper_ends_the_steps_if_the_group_of_quorlock_is_killed() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let script = "sleep 90 & echo $! > part; mv part step; wait";
+    let script = WITH_STEP;
     let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
     command.current_dir(marks.directory()).process_group(0);
     let running = Running::start(command);
@@ -731,9 +735,9 @@ fn a_lost_lock_leaves_no_step_running() {
 fn quorlock_kills_steps_that_share_a_group_with_a_sidecar_if_the_keeper_dies() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let script = "sleep 90 & echo $! > part; mv part step; wait";
+    let script = WITH_STEP;
     shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
-    shell.press("sh -c 'sleep 90 & echo $! > sidecar; exec sh start'\n");
+    shell.press("sh -c 'touch work; while [ -e work ]; do sleep 0.05; done & echo $! > sidecar; exec sh start'\n");
     let step = shell.marks().pid("step");
     kill_process(parent(parent(step)), Signal::KILL).unwrap();
     wait_for_death(step);
