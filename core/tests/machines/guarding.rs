@@ -1037,14 +1037,19 @@ fn an_armed_node_does_not_vote_if_its_clock_is_far_from_the_others() {
     assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
 }
 
-/// The longest lease is 30 s, and clocks may differ by 20 % and 2 ms. After a start, the uptime may also be a second too high.
+/// A world whose only node is not connected yet. The longest lease is 30 s, and clocks may drift by `ppm`.
+fn with_drift(ppm: u32) -> World {
+    let mut config = config(1);
+    config.restart_check = RestartCheck::Uptime;
+    (config.max_ttl, config.drift.ppm) = (Ttl::from_millis(30_000), ppm);
+    World::unconnected(&config)
+}
+
+/// Clocks may differ by 20 % and 2 ms. After a start, the uptime may also be a second too high.
 #[test]
 fn a_quarantine_allows_for_the_configured_drift() {
     for (uptime, jump_us, left_ms) in [(0, 0, 37_214), (9_999, 3_000_000, 36_002)] {
-        let mut config = config(1);
-        config.restart_check = RestartCheck::Uptime;
-        (config.max_ttl, config.drift.ppm) = (Ttl::from_millis(30_000), 200_000);
-        let mut world = World::unconnected(&config);
+        let mut world = with_drift(200_000);
         connect_ahead(&mut world, 0, 0, uptime);
         let sample = clock(&world, jump_us);
         world.set.handle_clock(world.now, node(0), sample);
@@ -1056,10 +1061,7 @@ fn a_quarantine_allows_for_the_configured_drift() {
 #[test]
 fn a_clock_that_gains_less_than_the_configured_drift_has_not_jumped() {
     for (ppm, has_jumped) in [(50_000, true), (200_000, false)] {
-        let mut config = config(1);
-        config.restart_check = RestartCheck::Uptime;
-        (config.max_ttl, config.drift.ppm) = (Ttl::from_millis(30_000), ppm);
-        let mut world = World::unconnected(&config);
+        let mut world = with_drift(ppm);
         connect_ahead(&mut world, 0, 0, 9_999);
         world.now = at(10_000);
         let sample = clock(&world, 1_000_000);

@@ -11,7 +11,8 @@ use quorlock_core::{
 
 use crate::support::wire::Wire;
 use crate::support::{
-    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, node, nodes, run_to,
+    Command, Said, TTL, VALIDITY, World, at, config, failed, held, millis, node, nodes, released,
+    run_to,
 };
 
 #[test]
@@ -713,12 +714,9 @@ fn a_late_renewal_counts_for_the_end_of_the_lease() {
     world.set.release(world.now, lock).unwrap();
     while world.poll_command().is_some() {}
     world.run_to(3_000);
-    let Event::Released(released) = world.event() else {
-        panic!()
-    };
-    let is_late_enough =
-        matches!(released.verdict, Verdict::Unverified { until } if until >= at(1_600));
-    assert!(is_late_enough, "{released:?}");
+    let verdict = released(world.event()).verdict;
+    let is_late_enough = matches!(verdict, Verdict::Unverified { until } if until >= at(1_600));
+    assert!(is_late_enough, "{verdict:?}");
 }
 
 /// An extension to an hour may have been executed, although its replies are lost.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorlock_core::{
     CommandError, Event, InspectFor, Owner, Problem, Quorum, RequestError, StoredLock,
-    commands::{Answer, Operation},
+    commands::{Answer, CommandId, Operation},
     event::{Holder, Inspected},
 };
 
@@ -14,6 +14,12 @@ fn stored(owner: &'static str) -> StoredLock {
         owner: Some(Bytes::from(owner)),
         left: Some(millis(500)),
     }
+}
+
+/// Starts an inspection, and returns the id of its command.
+fn inspect(world: &mut World, purpose: InspectFor) -> CommandId {
+    world.set.inspect(world.now, "key", purpose, 0).unwrap();
+    world.command(Operation::Inspect).id
 }
 
 fn inspected(world: &mut World) -> Inspected {
@@ -88,9 +94,7 @@ fn a_silent_node_is_not_waited_for_without_end() {
 #[test]
 fn a_late_error_does_not_prolong_the_wait_for_a_silent_node() {
     let mut world = World::new(5);
-    let inspect = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
-    inspect.unwrap();
-    let id = world.command(Operation::Inspect).id;
+    let id = inspect(&mut world, InspectFor::Holder);
     for index in 0..3 {
         let answer = Answer::Inspect(Ok(stored("a")));
         world.set.handle_answer(at(1), node(index), id, answer);
@@ -105,11 +109,7 @@ fn a_late_error_does_not_prolong_the_wait_for_a_silent_node() {
 fn the_timer_gives_the_last_node_more_time_if_its_answer_matters() {
     for (second, timeout) in [("a", 201), ("b", 800)] {
         let mut world = World::new(3);
-        world
-            .set
-            .inspect(world.now, "key", InspectFor::Holder, 0)
-            .unwrap();
-        let id = world.command(Operation::Inspect).id;
+        let id = inspect(&mut world, InspectFor::Holder);
         for (index, owner) in [(0, "a"), (1, second)] {
             let answer = Answer::Inspect(Ok(stored(owner)));
             world.set.handle_answer(at(1), node(index), id, answer);
@@ -129,11 +129,7 @@ fn a_look_for_a_mark_ends_when_a_quorum_lacks_it() {
         vec![mark, stored("a"), StoredLock::default()],
     ] {
         let mut world = World::new(3);
-        world
-            .set
-            .inspect(world.now, "key", InspectFor::Mark, 0)
-            .unwrap();
-        let id = world.command(Operation::Inspect).id;
+        let id = inspect(&mut world, InspectFor::Mark);
         for (index, stored) in answers.into_iter().enumerate() {
             world.no_event();
             let answer = Answer::Inspect(Ok(stored));
@@ -177,11 +173,7 @@ fn an_inspection_takes_no_longer_than_a_round() {
     let mut config = config(3);
     config.timing.round_timeout = millis(100);
     let mut world = World::with(&config);
-    world
-        .set
-        .inspect(world.now, "key", InspectFor::Holder, 0)
-        .unwrap();
-    let id = world.command(Operation::Inspect).id;
+    let id = inspect(&mut world, InspectFor::Holder);
     for (index, owner) in [(0, "a"), (1, "b")] {
         let answer = Answer::Inspect(Ok(stored(owner)));
         world.set.handle_answer(at(1), node(index), id, answer);
@@ -210,11 +202,7 @@ fn a_holder_needs_the_configured_quorum() {
     let mut config = config(5);
     config.quorum = Quorum::Votes(4);
     let mut world = World::with(&config);
-    world
-        .set
-        .inspect(world.now, "key", InspectFor::Holder, 0)
-        .unwrap();
-    let id = world.command(Operation::Inspect).id;
+    let id = inspect(&mut world, InspectFor::Holder);
     for index in 0..5 {
         let lock = if index < 3 {
             stored("a")

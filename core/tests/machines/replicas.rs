@@ -827,18 +827,34 @@ fn a_connection_that_ends_during_wait_does_not_hide_a_loss() {
     assert!(wire.events().iter().any(is_loss));
 }
 
-/// The promoted replica may lack the handover, and still have the key of the former owner.
-#[test]
-fn a_handover_whose_wait_has_no_answer_is_no_release() {
+/// Hands a lock over. The node sends this reply, and the connection ends before `WAIT` is answered. Returns the events.
+fn handover_until_wait(reply: &str) -> Vec<Event> {
     let mut wire = one();
     let lock = held_by_both(&mut wire);
     wire.acquire();
     wire.client.release(wire.now, lock).unwrap();
     assert!(wire.sent().contains(script::HANDOVER.sha));
-    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n");
+    wire.receive(reply);
     wire.break_off("failover");
+    wire.events()
+}
+
+/// The promoted replica may lack the handover, and still have the key of the former owner.
+#[test]
+fn a_handover_whose_wait_has_no_answer_is_no_release() {
+    let events = handover_until_wait("*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n");
     let is_released = |it: &Event| matches!(it, Event::Released(_));
-    assert!(!wire.events().iter().any(is_released));
+    assert!(!events.iter().any(is_released));
+}
+
+/// The primary dies during `WAIT`, so perhaps no replica has the key of the next owner.
+#[test]
+fn a_handover_of_a_missing_key_grants_nothing_if_its_wait_has_no_answer() {
+    let events = handover_until_wait("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
+    assert!(
+        !events.iter().any(|it| matches!(it, Event::Acquired(_))),
+        "{events:?}"
+    );
 }
 
 /// A request that has no deadline would never report it.
@@ -954,21 +970,4 @@ fn missing_replicas_do_not_hide_that_a_node_is_full() {
         [Warning::TooFewReplicas { .. }, Warning::Refuses(_)]
     );
     assert!(are_right, "{warnings:?}");
-}
-
-/// The primary dies during `WAIT`, so perhaps no replica has the key of the next owner.
-#[test]
-fn a_handover_of_a_missing_key_grants_nothing_if_its_wait_has_no_answer() {
-    let mut wire = one();
-    let lock = held_by_both(&mut wire);
-    wire.acquire();
-    wire.client.release(wire.now, lock).unwrap();
-    assert!(wire.sent().contains(script::HANDOVER.sha));
-    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
-    wire.break_off("failover");
-    let events = wire.events();
-    assert!(
-        !events.iter().any(|it| matches!(it, Event::Acquired(_))),
-        "{events:?}"
-    );
 }

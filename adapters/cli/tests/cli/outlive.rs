@@ -708,8 +708,7 @@ const WITH_STEP: &str =
 fn the_keeper_ends_the_steps_if_the_group_of_quorlock_is_killed() {
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let script = WITH_STEP;
-    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", script]);
+    let mut command = run_on(&fleet.urls(), &["key", "--", "sh", "-c", WITH_STEP]);
     command.current_dir(marks.directory()).process_group(0);
     let running = Running::start(command);
     let step = marks.pid("step");
@@ -735,8 +734,7 @@ fn a_lost_lock_leaves_no_step_running() {
 fn quorlock_kills_steps_that_share_a_group_with_a_sidecar_if_the_keeper_dies() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
-    let script = WITH_STEP;
-    shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
+    shell.prepare(&fleet[0], &[], &["sh", "-c", WITH_STEP]);
     shell.press("sh -c 'touch work; while [ -e work ]; do sleep 0.05; done & echo $! > sidecar; exec sh start'\n");
     let step = shell.marks().pid("step");
     kill_process(parent(parent(step)), Signal::KILL).unwrap();
