@@ -85,7 +85,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                             continue;
                         }
                     };
-                    if status.holder == Holder::Free && may_be_held(&status, &forgetful, quorum) {
+                    let has_no_holder = matches!(status.holder, Holder::Blocked(_) | Holder::Free);
+                    if has_no_holder && may_be_held(&status, &forgetful, quorum) {
                         status.holder = Holder::Unknown;
                     }
                     if status.holder != Holder::Free {
@@ -151,15 +152,14 @@ fn lines(found: Vec<(Bytes, Holding, Holder)>) -> Vec<Line> {
     lines
 }
 
-/// Whether a node has the key, and too few nodes are free without the `forgetful` ones.
+/// Whether the owner of some key has a quorum, if the `forgetful` nodes and those without an answer count for it.
 fn may_be_held(status: &LockStatus, forgetful: &BTreeSet<String>, quorum: usize) -> bool {
-    let answers = status
-        .nodes
-        .iter()
-        .filter_map(|(name, it)| Some((name, it.as_ref().ok()?)));
-    let (with_key, free): (Vec<_>, Vec<_>) = answers.partition(|(_, it)| it.owner.is_some());
-    let trusted = free.iter().filter(|(name, _)| !forgetful.contains(*name));
-    !with_key.is_empty() && trusted.count() < quorum
+    let mut trusted = status.clone();
+    trusted.nodes.retain(|(name, _)| !forgetful.contains(name));
+    let needed = quorum.saturating_sub(status.nodes.len() - trusted.nodes.len());
+    let stored = status.nodes.iter().filter_map(|(_, it)| it.as_ref().ok());
+    let mut owners = stored.filter_map(|it| it.owner.as_ref());
+    owners.any(|owner| trusted.may_be_held_by(owner, needed))
 }
 
 /// The keys of a node that have an owner as their value.

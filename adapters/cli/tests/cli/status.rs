@@ -366,24 +366,22 @@ fn the_list_of_a_young_node_may_be_incomplete() {
     assert!(told.stderr.contains("in quarantine"), "{}", told.stderr);
 }
 
-/// The holder had two of three nodes, and one of them has restarted.
+/// The holder had two nodes, and one of them has restarted. Without its key there, the lock looks free on three nodes, and blocked on
+/// two.
 #[test]
-fn the_list_does_not_take_the_word_of_a_young_node_that_a_lock_is_free() {
+fn list_does_not_believe_a_young_node_that_a_lock_has_no_holder() {
     let _turn = turn::take();
-    let fleet = Fleet::start(2);
-    hold_key(&fleet[0]);
-    // these two servers leave their quarantine
-    std::thread::sleep(Duration::from_secs(3));
+    let start = |()| Server::start_aged(&Options::new(), Duration::from_hours(1));
+    let [with_key, free] = [(); 2].map(start);
+    // this node answers last, so `list` must not count the answer of the young one
+    let with_key = hold_key_far_away(&with_key, Duration::from_millis(20));
     let young = Server::start_young(&Options::new());
-    let urls = [fleet.urls(), vec![young.url()]].concat();
-    let arguments = ["--restart-check", "uptime", "--max-ttl", "1s"];
-    let told = outcome(quorlock_on("list", &urls, &arguments));
-    assert!(
-        told.stdout.contains("key"),
-        "{}{}",
-        told.stdout,
-        told.stderr
-    );
+    let urls = [with_key.url(), young.url(), free.url()];
+    for count in [2, 3] {
+        let arguments = ["--restart-check", "uptime", "--max-ttl", "1m"];
+        let told = outcome(quorlock_on("list", &urls[..count], &arguments));
+        assert!(told.stdout.contains("`key`: unknown"), "{}", told.stdout);
+    }
 }
 
 #[test]
