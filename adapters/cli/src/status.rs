@@ -111,8 +111,14 @@ async fn ask_nodes(
     // after `unlock`, another try could take the lock from the next holder
     let shown = lock.as_ref().filter(|_| !unlock);
     let unread = shown.and_then(|(_, status)| why_unread(status));
-    // without a quorum, the lines of the nodes give the reason
-    if let Some(reason) = kept.or(unread).filter(|_| votes(&nodes) >= votes_needed) {
+    let is_known = lock
+        .as_ref()
+        .is_some_and(|(_, it)| it.holder != Holder::Unknown);
+    // if the lock is unknown because too few nodes are ready, the lines of the nodes give the reason
+    if let Some(reason) = kept
+        .or(unread)
+        .filter(|_| is_known || votes(&nodes) >= votes_needed)
+    {
         complain(reason);
     }
     // a node that redirects the probe may still have the keys that the user locks

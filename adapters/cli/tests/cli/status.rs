@@ -325,6 +325,11 @@ fn unlock_needs_no_votes() {
     let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
     assert!(told.stdout.contains("0 of 1 nodes vote"), "{}", told.stdout);
     assert_eq!(told.code(), 0, "{}", told.stderr);
+    // so the quarantine does not explain a failure
+    Connection::to(&server).order(&["SET", "key", "not ours"]);
+    let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
+    assert_eq!(told.code(), 69);
+    assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
 }
 
 /// A user who took that key for a failure might delete it by hand.
