@@ -292,16 +292,18 @@ impl Observer {
     }
 
     /// Whether the primary that has answered for this lock says that its cluster is down.
-    pub(crate) async fn is_cut_off(&self, lock: &LockStatus) -> bool {
+    ///
+    /// # Errors
+    /// That node could not be asked.
+    pub(crate) async fn is_cut_off(&self, lock: &LockStatus) -> io::Result<bool> {
         let has_answered =
             |node: &NodeStatus| lock.nodes.iter().any(|(name, _)| *name == node.name);
         if self.client.is_cluster()
             && let Some(node) = self.client.nodes().into_iter().find(has_answered)
-            && let Ok(mut node) = self.connect(&node).await
         {
-            return is_cluster_down(&mut node).await.unwrap_or(false);
+            return is_cluster_down(&mut self.connect(&node).await?).await;
         }
-        false
+        Ok(false)
     }
 
     /// Opens a new connection to a node, unless the client knows that it can't be used.

@@ -12,10 +12,10 @@ use quorlock_resp::Value;
 use quorlock_tokio::{
     CommandError, Fencing, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::args::AskArgs;
-use crate::client::{AdminConnection, block_on};
+use crate::client::{AdminConnection, block_on, within};
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{CLUSTER_DOWN, Holding, Observer, SentinelAnswer};
@@ -168,8 +168,13 @@ async fn take_away(
         .await
         .map_err(Failed::usage)?;
     let mut kept = why_kept(former, &status, observer.client.votes_needed());
-    if kept.is_none() && timeout(left(), observer.is_cut_off(&status)).await == Ok(true) {
-        kept = Some(CUT_OFF);
+    if kept.is_none() {
+        match within(left(), Box::pin(observer.is_cut_off(&status))).await {
+            Ok(is_cut_off) => kept = is_cut_off.then_some(CUT_OFF),
+            Err(error) => complain(format_args!(
+                "the node of the key could not be asked whether its cluster is down, so check the lock with `quorlock status`: {error}"
+            )),
+        }
     }
     if kept.is_none() && former.holder == Holder::Free {
         complain("the lock was free already");

@@ -420,6 +420,20 @@ fn list_and_unlock_do_not_believe_a_node_that_serves_reads_while_its_cluster_is_
     }
 }
 
+/// The check needs a second connection, and the node has room for only one.
+#[test]
+fn unlock_warns_if_it_can_not_check_whether_the_cluster_is_down() {
+    let _turn = turn::take();
+    let node = whole_cluster(Options::new());
+    let mut admin = Connection::to(&node);
+    let unlock = || outcome(quorlock_on("unlock", &[node.url()], &["--cluster", "job"]));
+    assert_eq!(unlock().stderr, "quorlock: the lock was free already\n");
+    admin.order(&["CONFIG", "SET", "maxclients", "2"]);
+    let told = unlock();
+    assert_eq!(told.code(), 0, "{}", told.stderr);
+    assert!(told.stderr.contains("cluster is down"), "{}", told.stderr);
+}
+
 /// Such a seed may have given the client an old map of slots, even if it is no primary itself.
 #[test]
 fn list_notices_a_seed_that_is_cut_off() {
