@@ -832,6 +832,29 @@ mod tests {
     }
 
     #[test]
+    fn quiet_keeps_the_lines_about_a_command_that_is_in_danger() {
+        let left = |lock_is_kept| {
+            left_running(LeftRunning {
+                processes: 1,
+                first_pid: 7,
+                lock_is_kept,
+            })
+        };
+        for (line, is_kept) in [
+            (lost(&keys(&["k"]), None, false, None, Instant::now()), true),
+            (unkillable(7), true),
+            (left(true), true),
+            (left(false), false),
+        ] {
+            let pipe = Pipe::default();
+            let report = Report::start(pipe.clone(), false, true).unwrap();
+            report.say(&line);
+            report.wait_until_written(Duration::from_secs(10));
+            assert_eq!(!pipe.0.lock().unwrap().is_empty(), is_kept, "{}", line.text);
+        }
+    }
+
+    #[test]
     fn a_full_pipe_does_not_block_the_caller() {
         let pipe = Pipe::default();
         let report = Report::start(pipe.clone(), false, false).unwrap();

@@ -139,3 +139,30 @@ pub(super) fn run() -> io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+    use rustix::fs::{OFlags, fcntl_getfl};
+    use rustix::process::getpid;
+
+    use super::*;
+
+    #[test]
+    fn a_late_answer_does_not_count_for_the_next_question() {
+        let (questions, mut peer) = UnixStream::pair().unwrap();
+        let mut witness = Witness {
+            pid: getpid(),
+            questions,
+            unanswered: Vec::new(),
+        };
+        assert!(!witness.has_got(Signal::TERM));
+        // a read that blocks would keep the keeper from its deadline
+        let flags = fcntl_getfl(witness.inbox()).unwrap();
+        assert!(flags.contains(OFlags::NONBLOCK));
+        witness.ask(Signal::INT);
+        peer.write_all(&[1, 0]).unwrap();
+        assert_eq!(witness.answers(), [(Signal::INT, false)]);
+    }
+}

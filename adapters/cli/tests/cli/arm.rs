@@ -181,6 +181,17 @@ fn every_node_is_told_of_within_the_time_given() {
     assert!(armed.took < Duration::from_secs(5), "{:?}", armed.took);
 }
 
+/// The status 75 would say that waiting is enough.
+#[test]
+fn a_node_that_can_not_be_armed_counts_more_than_one_in_quarantine() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    let down = format!("redis://127.0.0.1:{}", ports::free());
+    let armed = arm(&[fleet[0].url(), down], &["--json"]);
+    assert_eq!(outcomes(&armed.answers()), ["quarantined", "failed"]);
+    assert_eq!(armed.code(), 69);
+}
+
 /// The server sends its reason and hangs up. On a Unix socket, our first write often fails then.
 #[test]
 fn a_node_without_room_for_clients_says_why() {

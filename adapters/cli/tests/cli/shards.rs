@@ -1,7 +1,7 @@
 //! Keys on several groups of servers.
 
 use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
 use crate::support::{Outcome, outcome, quorlock};
@@ -99,6 +99,25 @@ fn on_shards(shards: &str, arguments: &[&str]) -> Outcome {
     let mut command = quorlock();
     command.env("QUORLOCK_SHARDS", shards).args(arguments);
     outcome(command)
+}
+
+#[test]
+fn list_shows_the_locks_of_all_shards_and_fails_if_one_shard_is_down() {
+    let _turn = turn::take();
+    let (fleets, texts) = shards();
+    let ask = |arguments: &[&str]| on_shards(&texts.join(" "), arguments);
+    for key in ["job-0", "job-1"] {
+        let job = ["run", "--shard-by=modulo", "--every=1h", key, "true"];
+        assert_eq!(ask(&job).code(), 0);
+    }
+    let list = || {
+        let told = ask(&["list", "--json"]);
+        let keys = told.answers().into_iter().map(|it| it["key"].clone());
+        (told.code(), keys.collect::<Vec<_>>())
+    };
+    assert_eq!(list(), (0, vec!["job-0".into(), "job-1".into()]));
+    fleets[0].iter().for_each(Server::kill);
+    assert_eq!(list(), (69, vec!["job-1".into()]));
 }
 
 #[test]
