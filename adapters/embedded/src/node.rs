@@ -329,7 +329,7 @@ impl Node {
 /// ```
 impl Node {
     /// From now on, the caller reports the progress of the [`replicas`](crate::ServerConfig::replicas), also after a
-    /// [`restart`](Self::restart). At first, and after each restart, they have nothing.
+    /// [`restart`](Self::restart). Earlier changes count as replicated. After a restart, the replicas have nothing.
     pub fn let_replicas_lag(&mut self) {
         self.replication.lags = true;
     }
