@@ -113,11 +113,15 @@ fn a_new_counter_removes_the_old_ones_of_its_slot(plain: &Options) {
     for counter in 0..100 {
         node.call(&["ZADD", set, "1700000000000000", &format!("old {counter}")]);
     }
-    // a user without this permission still gets locks, and then the counters stay
-    for (order, right, members) in [(1, "-zremrangebyscore", 102), (2, "+zremrangebyscore", 4)] {
-        node.order(&["ACL", "SETUSER", "default", right]);
+    // a user without one of these permissions still gets locks, and then the counters stay
+    for (order, right, members) in [
+        (1, "-zcard", 102),
+        (2, "-zremrangebyscore", 103),
+        (3, "+@all", 5),
+    ] {
+        node.order(&["ACL", "SETUSER", "default", "+@all", right]);
         lock(order);
-        let left = node.call(&["ZCARD", set]);
+        let left = node.call(&["ZCOUNT", set, "-inf", "inf"]);
         assert_eq!(left.value().as_int(), Some(members), "{right}");
     }
 }

@@ -9,8 +9,9 @@
 
 use core::time::Duration;
 
-use quorlock_core::server::script::{HANDOVER, RELEASE};
+use quorlock_core::server::script::{ACQUIRE_FAIR, HANDOVER, RELEASE, RELEASE_FAIR, Script};
 use quorlock_driver::{AcquireError, Client, Fairness, Fencing, Holder, Problem, RestartCheck};
+use quorlock_resp::Frame;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
@@ -22,15 +23,19 @@ const PATIENCE: Duration = Duration::from_secs(10);
 on_each_make!(
     newest protocol:
     a_free_lock_is_taken_without_a_script,
+    a_fair_release_tells_the_waiters_on_either_kind_of_channel,
+    a_full_server_answers_waiters_although_it_can_not_write_their_queue,
     a_handover_takes_all_keys_or_releases_ours,
+    a_handover_that_ends_with_an_error_releases_nothing,
     a_long_value_of_another_program_does_not_end_the_connection,
-    a_mark_that_is_refused_does_not_extend_the_lease,
+    a_mark_that_is_refused_does_not_change_the_lease,
     a_release_deletes_and_reports_only_our_keys,
     a_server_without_zadd_does_not_vote,
     a_short_pause_of_writes_does_not_stop_the_handshake,
     a_user_without_scripts_is_told_what_to_allow,
     a_waiter_renews_its_place_without_writing_the_whole_queue,
     many_releases_in_one_call_reach_their_waiters,
+    scripts_release_locks_although_they_may_not_tell_the_waiters,
 );
 
 fn client(url: &str, fencing: Fencing) -> Client {
@@ -66,7 +71,7 @@ fn a_server_without_zadd_does_not_vote(plain: &Options) {
 }
 
 /// The user loses two permissions during a job.
-fn a_mark_that_is_refused_does_not_extend_the_lease(plain: &Options) {
+fn a_mark_that_is_refused_does_not_change_the_lease(plain: &Options) {
     let server = Server::start(plain);
     let mut admin = Connection::to(&server);
     let client = client(&server.url(), Fencing::On);
@@ -74,7 +79,7 @@ fn a_mark_that_is_refused_does_not_extend_the_lease(plain: &Options) {
     admin.order(&["ACL", "SETUSER", "default", "-set", "-del"]);
     let _release = smol::block_on(guard.finish(Duration::from_hours(24)));
     let left = admin.call(&["PTTL", "job"]).value().as_int().unwrap();
-    assert!(left <= 10_000, "{left} ms");
+    assert!((1_000..=10_000).contains(&left), "{left} ms");
 }
 
 /// The client uses one script for the release, and none to acquire.
@@ -117,6 +122,97 @@ fn waiters(server: &Server, subscribe: &str, locks: &[&str]) -> Vec<Connection> 
 /// Whether a waiter has got a message. That would arrive before the reply to `PING`.
 fn is_told(waiter: &mut Connection) -> bool {
     waiter.call(&["PING"]).bytes().ends_with(b"free\r\n")
+}
+
+/// Runs a script. `call` has the number of keys, the keys and the arguments. `-` is an empty argument.
+fn eval(connection: &mut Connection, script: Script, call: &str) -> Frame {
+    let words = call.split(' ').map(|it| if it == "-" { "" } else { it });
+    let command: Vec<_> = ["EVAL", script.text].into_iter().chain(words).collect();
+    connection.call(&command)
+}
+
+/// Since Redis 7, a new user has no channels. And a user may lose a permission after the handshake.
+fn scripts_release_locks_although_they_may_not_tell_the_waiters(plain: &Options) {
+    let calls = [
+        (RELEASE, "1 a we channel"),
+        (RELEASE, "2 a b we we channel channel"),
+        (RELEASE, "2 a b we we"),
+        (RELEASE_FAIR, "2 a queue we - - 0 channel"),
+        // the lease gets shorter
+        (HANDOVER, "1 a next 100 0 - - 0 counter we 0 channel"),
+        // the deadline of the new owner has passed
+        (HANDOVER, "1 a next 100 1 - - 0 counter we 0 channel"),
+    ];
+    let server = Server::start(plain);
+    let _waiter = waiters(&server, "SUBSCRIBE", &["a:quorlock-free:{a}"]);
+    let mut holder = Connection::to(&server);
+    for permission in ["-publish", "-@pubsub", "-info"] {
+        holder.order(&["ACL", "SETUSER", "default", permission]);
+        for (script, call) in calls {
+            for lock in ["a", "b"] {
+                holder.order(&["SET", lock, "we", "PX", "60000"]);
+            }
+            let reply = eval(&mut holder, script, call);
+            assert_eq!(reply.value().as_error(), None, "{permission}: {call}");
+            let owner = holder.call(&["GET", "a"]);
+            assert_ne!(owner.value().as_str(), Some("we"), "{permission}: {call}");
+        }
+    }
+}
+
+/// A cluster has channels of its own kind. Without the message, the waiters would only ask by their timers.
+fn a_fair_release_tells_the_waiters_on_either_kind_of_channel(plain: &Options) {
+    let server = Server::start(plain);
+    let mut holder = Connection::to(&server);
+    for (subscribe, call) in [
+        ("SUBSCRIBE", "2 a queue we - - 0 a"),
+        ("SSUBSCRIBE", "2 a queue we - - 0 a sharded"),
+    ] {
+        holder.order(&["SET", "a", "we"]);
+        let mut waiters = waiters(&server, subscribe, &["a"]);
+        eval(&mut holder, RELEASE_FAIR, call);
+        assert!(waiters.iter_mut().all(is_told), "{subscribe}");
+    }
+}
+
+fn a_full_server_answers_waiters_although_it_can_not_write_their_queue(plain: &Options) {
+    let server = Server::start(plain);
+    let mut client = Connection::to(&server);
+    let [first, second, new] = ["1", "2", "3"].map(|digit| digit.repeat(61));
+    let queue = format!("{first}:9000000000000000{second}:9000000000000000");
+    client.order(&["MSET", "a", "they", "queue", &queue]);
+    client.order(&["CONFIG", "SET", "maxmemory", "1"]);
+    for (script, call) in [
+        (
+            ACQUIRE_FAIR,
+            format!("2 a queue we 900 0 - - 0 counter {new} 50"),
+        ),
+        (RELEASE_FAIR, format!("2 a queue we - {new} 50 channel")),
+        (RELEASE_FAIR, format!("2 a queue we {first} - 0 channel")),
+    ] {
+        let reply = eval(&mut client, script, &call);
+        assert_eq!(reply.value().as_error(), None, "{call}");
+    }
+    assert_eq!(
+        client.call(&["GET", "queue"]).value().as_str(),
+        Some(&*queue)
+    );
+}
+
+/// An error does not say whether the former owner had the lock. So the key must stay for a release that can tell.
+fn a_handover_that_ends_with_an_error_releases_nothing(plain: &Options) {
+    let server = Server::start(plain);
+    let mut holder = Connection::to(&server);
+    holder.order(&["SET", "a", "we"]);
+    holder.call(&["ZADD", "tokens", "inf", "counter"]);
+    let call = "2 a tokens next 100 0 - 1 0 counter we 0 channel";
+    assert!(
+        eval(&mut holder, HANDOVER, call)
+            .value()
+            .as_error()
+            .is_some()
+    );
+    assert_eq!(holder.call(&["GET", "a"]).value().as_str(), Some("we"));
 }
 
 fn a_handover_takes_all_keys_or_releases_ours(plain: &Options) {
@@ -266,18 +362,15 @@ fn a_waiter_renews_its_place_without_writing_the_whole_queue(plain: &Options) {
         let waiter = client(&server.url(), Fencing::On)
             .lock("job")
             .fairness(Fairness::QUEUE);
-        let has_queue = smol::block_on(smol::future::or(
+        let length = smol::block_on(smol::future::or(
             async { panic!("{:?}", waiter.acquire().await) },
             async {
                 // a place lasts for a second
                 smol::Timer::after(Duration::from_millis(2_500)).await;
-                connection
-                    .call(&["EXISTS", "job:quorlock-queue:{job}"])
-                    .bytes()
-                    == b":1\r\n"
+                connection.call(&["STRLEN", "job:quorlock-queue:{job}"])
             },
         ));
-        assert!(has_queue);
+        assert_eq!(length.value().as_int(), Some(78), "the length of one place");
         // one for the other owner, and one for the new place
         assert_eq!(calls(&server, "set") == 2, is_cheap);
     });

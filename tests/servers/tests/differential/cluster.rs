@@ -292,7 +292,12 @@ fn tokens_rise_after_old_counters_are_removed(plain: &Options) {
     for counter in 0..16 {
         // the counters 14 and 15 are younger than 10 s
         let members = u64::cast_signed(counter) + 1;
-        assert_eq!(acquire(counter, old - 13 + counter), (":1".into(), members));
+        let token = if counter < 15 {
+            old - 13 + counter
+        } else {
+            now
+        };
+        assert_eq!(acquire(counter, token), (":1".into(), members));
     }
     assert_eq!(
         acquire(17, old),

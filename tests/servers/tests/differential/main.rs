@@ -45,6 +45,7 @@ on_each_make!(
     newest protocol: commands_and_scripts_do_the_same_to_the_keys,
     odd_values_of_the_armed_key_are_read_the_same,
     queues_behave_the_same,
+    a_queue_has_at_most_256_places,
     connections_begin_and_end_the_same,
     broken_requests_are_refused_the_same,
 );
@@ -110,6 +111,12 @@ fn queues_behave_the_same(plain: &Options) {
     let mut rng = rng();
     let pair = Pair::start(plain, None);
     queues::crowd(&pair, &mut rng, operations() / 5);
+}
+
+fn a_queue_has_at_most_256_places(plain: &Options) {
+    let _turn = turn::take();
+    let pair = Pair::start(plain, None);
+    assert_eq!(queues::overfill(&pair, &mut rng(), 300), 256);
 }
 
 fn connections_begin_and_end_the_same(plain: &Options) {

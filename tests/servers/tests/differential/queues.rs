@@ -137,15 +137,33 @@ pub(crate) fn crowd(pair: &Pair, rng: &mut Rng, steps: u64) {
     assert!(named > steps / 50 && unnamed > steps / 50);
 }
 
+/// Each of these `waiters` tries to join the queue of a held lock, with either script. Returns the number of places in the end.
+pub(crate) fn overfill(pair: &Pair, rng: &mut Rng, waiters: u64) -> usize {
+    let (mut client, now) = (pair.connect(), pair.now());
+    client.run(&[command("SET", ["lock".into(), "holder".into()])], now);
+    for waiter in 0..waiters {
+        let join = if rng.bool() {
+            acquires(waiter, 5, turn(waiter), place(rng))
+        } else {
+            releases([name(waiter), Vec::new(), turn(waiter), place(rng)])
+        };
+        client.run(&[join], now);
+    }
+    let queue = client.run(&[command("GET", ["queue".into()])], now);
+    queue[0].value().as_bytes().unwrap().len() / PLACE
+}
+
 /// A waiter asks for the lock. A few have no place in the queue.
 fn asks(rng: &mut Rng, waiter: u64) -> Command {
     let turn = choose(rng, &[Some(waiter), Some(waiter), None]).map_or(Vec::new(), turn);
-    let lease = rng.u32(5..60).to_string();
-    let place = rng.u32(1..40).to_string();
+    acquires(waiter, rng.u32(5..60), turn, place(rng))
+}
+
+fn acquires(waiter: u64, lease: u32, turn: Vec<u8>, place: Vec<u8>) -> Command {
     let mut call = eval(ACQUIRE_FAIR, ["lock", "queue"]);
-    call.extend([name(waiter), lease.into()]);
+    call.extend([name(waiter), lease.to_string().into()]);
     call.extend(["0", "", "", "0", "31c3"].map(Vec::from));
-    call.extend([turn, place.into()]);
+    call.extend([turn, place]);
     call
 }
 
@@ -157,8 +175,14 @@ fn goes(rng: &mut Rng, waiter: u64, holder: &[u8]) -> Command {
         name(waiter)
     };
     let turn = choose(rng, &[Some(waiter), None]).map_or(Vec::new(), turn);
+    releases([owner, turn, successor(rng), place(rng)])
+}
+
+/// The `arguments` are the owner, the waiter that leaves, the waiter that joins, and how long its place lasts.
+fn releases(arguments: [Vec<u8>; 4]) -> Command {
     let mut call = eval(RELEASE_FAIR, ["lock", "queue"]);
-    call.extend([owner, turn, successor(rng), place(rng), CHANNEL.into()]);
+    call.extend(arguments);
+    call.push(CHANNEL.into());
     call
 }
 
