@@ -160,6 +160,22 @@ fn acquire_fails_at_its_deadline_if_no_node_answers() {
 }
 
 #[test]
+fn a_round_takes_half_of_the_lease_but_no_longer_than_the_round_timeout() {
+    for (ttl, ends) in [(4_000, 2_000), (60_000, 5_000)] {
+        let mut world = World::new(1);
+        let request = AcquireRequest {
+            ttl: Ttl::from_millis(ttl),
+            ..World::request(Wait::Try)
+        };
+        world.set.acquire(world.now, request).unwrap();
+        world.run_to(ends - 1);
+        world.no_event();
+        world.run_to(ends);
+        assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
+    }
+}
+
+#[test]
 fn acquire_fails_at_once_if_waiting_can_not_help() {
     let mut world = World::new(3);
     world.acquire(Wait::Forever);
@@ -741,6 +757,20 @@ fn the_client_that_has_the_first_node_keeps_it_and_asks_again() {
     );
 }
 
+/// The deadline comes before the nodes have answered the second round.
+#[test]
+fn a_waiter_that_keeps_its_grants_reports_the_rival_at_its_deadline() {
+    let (mut world, _) = split(0, 1, Wait::Until(at(SOON)));
+    world.run_to(SOON);
+    world.command(Operation::HandOver);
+    world.run_to(SOON);
+    let reason = failure(world.event()).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
+}
+
 #[test]
 fn the_other_client_yields() {
     let (mut world, _) = split(1, 0, Wait::Try);
@@ -1026,6 +1056,17 @@ fn the_late_grant_of_an_earlier_round_is_no_deleted_key() {
     assert!(asks_by(&mut world, TTL));
     let third = world.last.clone().unwrap();
     world.answer(0, &third, Said::Done);
+    acquired(world.event());
+}
+
+/// The holder may have released the key while the connection was broken. The new connection can't carry messages.
+#[test]
+fn a_key_that_is_gone_after_the_end_of_a_subscription_is_no_deleted_key() {
+    let mut world = waiter_of_one_node(&held(9_000));
+    world.down(0);
+    world.ready(0);
+    world.no_event();
+    answer_next_round(&mut world, Said::Done);
     acquired(world.event());
 }
 

@@ -6,8 +6,8 @@ use quorlock_core::commands::{Locks, Operation};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::server::{counter, script};
 use quorlock_core::{
-    AcquireRequest, ClientId, Config, ConfigError, CoreClient, Credentials, Event, Fencing, Keys,
-    LockId, Output, Problem, Ttl, Wait,
+    AcquireRequest, ClientId, Config, ConfigError, CoreClient, Credentials, Event, Fencing,
+    InspectFor, Keys, LockId, Output, Problem, Ttl, Wait,
 };
 
 use crate::support::wire::{HELLO, RUN, Wire, commands, info, written};
@@ -289,6 +289,11 @@ fn a_single_1_confirms_all_releases_of_a_call() {
     let (mut wire, _) = two_released();
     wire.receive(":1\r\n");
     assert_eq!(verdicts(&wire.events()), [Verdict::Verified; 2]);
+    // a client that closes waits only for this reply
+    let (mut wire, _) = two_released();
+    wire.client.close(wire.now, at(5_000));
+    wire.receive(":1\r\n");
+    assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
     // the script returns no other number
     let (mut wire, _) = two_released();
     wire.receive(":0\r\n");
@@ -353,6 +358,17 @@ fn a_login_without_an_answer_shifts_no_grant() {
     }
 }
 
+/// The `OK` of a later `SET` must not pass for the answer to `AUTH`.
+#[test]
+fn a_login_without_an_answer_ends_the_connection() {
+    let mut wire = Wire::ready(config(1));
+    set_fresh_password(&mut wire);
+    let sent = commands(wire.sent().as_bytes());
+    assert_eq!(sent, [&["AUTH", "default", "fresh"][..], &["TIME"]]);
+    wire.receive("*2\r\n$1\r\n1\r\n$1\r\n0\r\n");
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+}
+
 #[test]
 fn no_reply_counts_after_an_unexpected_one() {
     let mut wire = Wire::ready(config(1));
@@ -365,6 +381,38 @@ fn no_reply_counts_after_an_unexpected_one() {
     let events = wire.events();
     let is_grant = |event: &Event| matches!(event, Event::Acquired(_));
     assert!(!events.iter().any(is_grant), "{events:?}");
+}
+
+/// The node may still have the keys. The reply to the releases is missing, or comes behind an unexpected one.
+#[test]
+fn several_releases_are_repeated_if_their_connection_ends() {
+    for reply in ["", "+nonsense\r\n:1\r\n"] {
+        let mut wire = Wire::ready(config(1));
+        let locks = ["a", "b"].map(|key| {
+            let request = AcquireRequest::new(key, Ttl::from_millis(1_000));
+            wire.client.acquire(wire.now, request).unwrap()
+        });
+        wire.sent();
+        wire.receive(&GRANTED.repeat(2));
+        let inspect = wire.client.inspect(wire.now, "c", InspectFor::Holder, 0);
+        inspect.unwrap();
+        for lock in locks {
+            wire.client.release(wire.now, lock).unwrap();
+        }
+        wire.sent();
+        wire.receive(reply);
+        wire.break_off("reset");
+        wire.asked();
+        wire.to(at(100));
+        wire.connect();
+        wire.answer_handshake(&info(RUN));
+        assert!(wire.sent().contains("KILL"));
+        wire.receive(":1\r\n");
+        let sent = wire.sent();
+        for key in ["$1\r\na\r\n", "$1\r\nb\r\n"] {
+            assert!(sent.contains(key), "{reply:?}: {sent}");
+        }
+    }
 }
 
 #[test]
@@ -453,6 +501,9 @@ fn a_client_tells_its_holder_from_its_waiter() {
     assert!(client.is_queued(waiter) && !client.is_granted(waiter));
     let holds = |key| client.holds_any(&Keys::new([key]).unwrap());
     assert!(holds("key") && !holds("other"));
+    assert!(client.is_acquiring());
+    wire.client.cancel(wire.now, waiter);
+    assert!(!wire.client.is_acquiring());
 }
 
 #[test]
@@ -794,6 +845,18 @@ fn the_rest_of_a_partial_write_stays_in_the_client() {
 }
 
 #[test]
+fn a_new_connection_writes_although_the_last_socket_was_full() {
+    let mut wire = Wire::ready(config(1));
+    wire.acquire();
+    let Ok(()) = wire.client.write(wire.conn, |_| Ok::<_, Infallible>(0));
+    wire.break_off("reset");
+    wire.to(at(100));
+    wire.connect();
+    assert_eq!(wire.client.poll(), Output::Write(wire.conn));
+    assert_eq!(commands(wire.sent().as_bytes()), [["HELLO", "3"]]);
+}
+
+#[test]
 fn a_failed_write_that_is_not_reported_does_not_keep_the_client_busy() {
     let mut wire = Wire::ready(config(1));
     wire.acquire();
@@ -849,6 +912,22 @@ fn new_credentials_end_the_refusal_of_the_old_ones() {
     assert_eq!(wire.asked(), None);
     wire.to(wire.now + millis(200));
     wire.connect();
+    assert!(wire.sent().contains("fresh"));
+}
+
+#[test]
+fn new_credentials_do_not_end_an_attempt_to_connect() {
+    let mut wire = Wire::new(with_password(None));
+    wire.connect();
+    wire.receive("-WRONGPASS invalid username-password pair\r\n");
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+    // the pause after a refusal is long
+    wire.to(at(999));
+    assert_eq!(wire.asked(), None);
+    wire.to(at(2_000));
+    wire.asked_to_connect();
+    set_fresh_password(&mut wire);
+    wire.client.handle_connected(wire.now, wire.conn);
     assert!(wire.sent().contains("fresh"));
 }
 

@@ -95,6 +95,22 @@ fn renewals_that_wait_for_a_node_follow_their_slot() {
     assert_eq!(renewals_on_a(&mut world, 5_000..6_000, &map), LOCKS);
 }
 
+/// `b` gets about 1,000 renewals at once. Each redirect makes room for another one.
+#[test]
+fn redirected_renewals_make_room_for_those_that_wait() {
+    const LOCKS: usize = 1_100;
+    let mut world = World::halves();
+    hold_many(&mut world, LOCKS);
+    world.to(5_000);
+    let mut asked = 0;
+    for _ in 0..2 {
+        let renewals = world.sent("b").matches(script::EXTEND.sha).count();
+        world.receive("b", &World::ask("a").repeat(renewals));
+        asked += renewals;
+    }
+    assert_eq!(asked, LOCKS);
+}
+
 /// Takes this many locks in the slot of `foo`, on `b`.
 fn hold_many(world: &mut World, count: usize) {
     for number in 0..count {
@@ -230,6 +246,25 @@ fn a_round_that_is_over_follows_no_redirect() {
     world.receive("b", &World::ask("a"));
     assert!(!world.sent("a").contains("foo"));
     assert!(matches!(world.events()[..], [Event::AcquireFailed(_)]));
+}
+
+/// The first round times out. Its redirect arrives when the node has already got the second round.
+#[test]
+fn a_round_does_not_follow_the_redirect_of_an_earlier_one() {
+    let mut world = World::halves();
+    let request = AcquireRequest {
+        wait: Wait::Forever,
+        ..AcquireRequest::new("foo", Ttl::from_millis(400))
+    };
+    world.client.acquire(world.now, request).unwrap();
+    world.to(1_200);
+    world.to(1_210);
+    assert_eq!(world.sent("b").matches(script::ACQUIRE.sha).count(), 2);
+    world.receive("b", &World::ask("a"));
+    assert!(!world.sent("a").contains(script::ACQUIRE.sha));
+    // the replies to the release of the first round, and to the second round
+    world.receive("b", &format!(":0\r\n{DONE}"));
+    assert!(has_acquired(&mut world));
 }
 
 /// The next command only gets a redirect. Without the warning, the user would not learn why locks fail while a slot moves.
@@ -914,9 +949,8 @@ fn the_seeds_are_not_tried_again_while_a_lock_is_held() {
     assert!(tried.len() > 3 && tried.iter().all(|host| host != "seed"));
 }
 
-/// The lock is granted after the client has gone back to its seed, which is cut off.
-#[test]
-fn the_map_of_a_seed_does_not_replace_that_of_a_primary_with_a_lock() {
+/// Most slots are down, so the client has gone back to its seed. Then `a` has granted a lock.
+fn holding_with_seed() -> World {
     let map = [(0, 11_000, "dead"), (11_001, 16_383, "a")];
     let mut world = World::new(&["seed"]);
     world.connect("seed");
@@ -928,6 +962,13 @@ fn the_map_of_a_seed_does_not_replace_that_of_a_primary_with_a_lock() {
     world.acquire("foo", Wait::Try);
     assert!(world.sent("a").contains("foo"));
     world.receive("a", DONE);
+    world
+}
+
+/// The seed is cut off.
+#[test]
+fn the_map_of_a_seed_does_not_replace_that_of_a_primary_with_a_lock() {
+    let mut world = holding_with_seed();
     let a = world.node("a");
     let is_asked = (9_000..11_000).step_by(10).any(|millis| {
         world.to(millis);
@@ -936,6 +977,18 @@ fn the_map_of_a_seed_does_not_replace_that_of_a_primary_with_a_lock() {
     assert!(is_asked);
     world.receive("seed", &World::slots(&[(0, 16_383, "seed")]));
     assert_eq!(world.client.voters(b"foo"), Some(a.into()));
+}
+
+/// Only the seed can tell the holder where its slot is now.
+#[test]
+fn the_map_of_a_seed_counts_if_a_holder_reaches_no_primary() {
+    let mut world = holding_with_seed();
+    world.break_off("a");
+    world.wants();
+    run_during(&mut world, 9_000..11_000, |host| {
+        (host == "seed").then(|| World::slots(&[(0, 16_383, "seed")]))
+    });
+    assert_eq!(world.client.voters(b"foo"), Some(world.node("seed").into()));
 }
 
 /// The cluster knows the seed under an address that the client can't reach, as behind a NAT. So a lock from the seed could be
@@ -2436,6 +2489,19 @@ fn a_node_that_is_back_must_wait_again_if_its_clock_is_still_ahead() {
     let Quarantine { cause, left } = quarantine_of_b(&mut world, 5);
     assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
     assert!(left > Config::MAX_TTL.as_duration(), "{left:?}");
+}
+
+/// A restarted node may have an old copy of a key that has moved. So its answer to an early renewal would prove nothing.
+#[test]
+fn a_restart_of_a_primary_causes_no_early_renewal() {
+    let mut world = World::halves();
+    hold_many(&mut world, 1);
+    world.break_off("b");
+    world.to(1_100);
+    world.handshake("b", &info(&RUN.replace('a', "b")));
+    world.to(1_200);
+    assert_eq!(world.client.problem(world.now, world.node("b")), None);
+    assert!(!world.sent("b").contains(script::EXTEND.sha));
 }
 
 /// As [`World::halves`], with the restart check. The clock of `b` is this many seconds `ahead`.

@@ -536,6 +536,21 @@ fn a_half_open_connection_is_closed_in_time() {
 }
 
 #[test]
+fn timers_of_zero_are_no_busy_loop() {
+    let mut config = config(1);
+    config.timing.ping_after = Duration::ZERO;
+    config.timing.stall_after = Duration::ZERO;
+    let mut wire = with_clock(config);
+    for _ in 0..10 {
+        let next = wire.client.poll_timeout().unwrap();
+        assert!(next > wire.now);
+        wire.to(next);
+        wire.sent();
+        wire.events();
+    }
+}
+
+#[test]
 fn an_idle_server_is_asked_for_its_time_and_a_silent_one_is_disconnected() {
     let mut wire = Wire::ready(config(1));
     wire.to(at(1_000));
@@ -586,6 +601,23 @@ fn a_connection_is_replaced_where_only_it_is_silent() {
             cut,
             "{action:?}"
         );
+    }
+}
+
+/// The server was paused, and has answered on both connections. Later it is paused again.
+#[test]
+fn the_answer_to_an_old_probe_does_not_end_a_connection() {
+    let mut wire = Wire::ready(config(1));
+    for start in [0, 2_000] {
+        wire.to(at(start));
+        let inspect = wire.client.inspect(wire.now, "key", InspectFor::Holder, 0);
+        inspect.unwrap();
+        wire.sent();
+        wire.to(at(start + 1_000));
+        assert_eq!(wire.asked(), Some(Output::Probe(wire.conn)), "{start}");
+        wire.now = at(start + 1_200);
+        wire.client.handle_probed(wire.now, wire.conn);
+        wire.receive("*2\r\n_\r\n:-2\r\n");
     }
 }
 
@@ -927,6 +959,21 @@ fn a_node_that_became_a_replica_is_connected_anew() {
         wire.sent();
     }
     assert!(pauses[3] > pauses[0] * 2, "{pauses:?}");
+}
+
+/// The name of the second node may lead to another server later.
+#[test]
+fn a_second_connection_to_the_same_server_is_replaced() {
+    let mut wire = Wire::ready(config(2));
+    let Some(Output::Connect(second)) = wire.asked() else {
+        panic!("the client connects to both nodes")
+    };
+    wire.conn = second;
+    wire.client.handle_connected(wire.now, second);
+    wire.answer_handshake(&info(RUN));
+    assert_eq!(wire.asked(), Some(Output::Disconnect(second)));
+    wire.to(at(2_000));
+    assert!(matches!(wire.asked(), Some(Output::Connect(it)) if it.node() == node(1)));
 }
 
 /// Such a node would refuse the release of each new lock as well, and the client would repeat each release every 100 ms.

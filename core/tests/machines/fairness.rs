@@ -327,6 +327,23 @@ fn a_slow_waiter_moves_back_until_it_gets_an_answer_in_time() {
     assert_ne!(turn(&round), name, "a repeated release would remove it");
 }
 
+/// The first round times out and gets no answer. Later, the client is paused for a minute during each of two rounds.
+#[test]
+fn a_slow_waiter_moves_back_after_a_broken_round_and_by_a_limited_time() {
+    let (mut world, _, _) = waiting(3);
+    let (broken, _) = next_round(&mut world);
+    answer_late(&mut world, &broken, &Said::ConnectionLost);
+    for _ in 0..2 {
+        let (round, _) = next_round(&mut world);
+        world.now += millis(60_000);
+        answer_late(&mut world, &round, &held(LEFT));
+    }
+    let limit = config(3).timing.round_timeout;
+    let rank = SERVER_US + (world.now + limit * 16).as_nanos() / 1_000;
+    let (behind, _) = next_round(&mut world);
+    assert_eq!(turn(&behind).text()[..16], rank.to_string().into_bytes());
+}
+
 /// The waiter has needed the slow node only because the third one was down.
 #[test]
 fn a_slow_waiter_moves_forward_when_other_nodes_are_a_quorum_again() {
@@ -579,6 +596,20 @@ fn the_next_waiter_of_a_client_joins_the_queue_with_the_release_and_asks_at_once
         world.answer_all(&acquire, &Said::Done);
         assert_eq!(acquired(world.event()).lock, pair[1]);
     }
+}
+
+/// Without a fair queue, the newest waiter would go next.
+#[test]
+fn the_order_stays_if_a_waiter_is_cancelled_in_its_first_round() {
+    let (mut world, locks) = holder_and_waiters(3);
+    world.run_to(50);
+    world.set.release(world.now, locks[0]).unwrap();
+    world.command(Operation::Release);
+    world.command(Operation::Acquire);
+    world.set.cancel(world.now, locks[1]);
+    let (round, _) = next_round(&mut world);
+    world.answer_all(&round, &Said::Done);
+    assert_eq!(acquired(world.event()).lock, locks[2]);
 }
 
 #[test]

@@ -588,6 +588,8 @@ fn counters_that_are_far_ahead_neither_block_the_key_nor_follow_a_single_node() 
             assert!(token.is_some_and(is_low_enough), "{token:?}: {counters:?}");
         }
     }
+    // a single node can't raise the other counters, even if each quorum needs it
+    assert_eq!(try_with(&mut [EPOCH + FAR, EPOCH], Quorum::Majority), None);
 }
 
 /// Our own grant has raised the counter of the first node, so that node would refuse the same token, and we would lose its vote.
@@ -685,6 +687,24 @@ fn a_token_is_lowered_only_once_in_a_row() {
     );
 }
 
+/// During a pause of the waiter, an operator resets the counters that were far ahead.
+#[test]
+fn after_a_pause_a_waiter_lowers_its_token_again() {
+    let all = |said: Said| [said.clone(), said.clone(), said];
+    let ahead = || Said::TokenTooLow(EPOCH + FAR);
+    let mut world = world(&[0, 0, 0]);
+    world.acquire(Wait::Forever);
+    // the waiter lowers its token once before the pause
+    vote(&mut world, &[ahead(), Said::Done, held(100)]);
+    vote(&mut world, &all(Said::TokenTooHigh));
+    assert!(vote(&mut world, &all(ahead())) < EPOCH + FAR);
+    assert!(vote(&mut world, &all(held(100))) > EPOCH + FAR);
+    run_to(&mut world, 200);
+    vote(&mut world, &all(Said::TokenTooHigh));
+    assert!(vote(&mut world, &all(Said::Done)) < EPOCH + FAR);
+    acquired(world.event());
+}
+
 #[test]
 fn keys_of_quorlock_itself_can_not_be_locked() {
     let mut world = World::new(1);
@@ -743,6 +763,16 @@ fn a_token_from_an_old_reading_of_the_clock_needs_a_script() {
         world.acquire(Wait::Try);
         world.command(operation);
     }
+}
+
+/// The token follows the two clocks that are far ahead. `ZADD` would push the counter of the first node there too.
+#[test]
+fn a_token_far_ahead_of_a_node_needs_a_script_there() {
+    let ahead = u64::from(fenced(3).max_ttl.as_millis()) * 1_000;
+    let mut world = world_of(&[0, ahead, ahead], true);
+    let [_, set, raise] = plain_round(&mut world);
+    assert_eq!([set.to, raise.to], [nodes(&[1, 2]); 2]);
+    assert_eq!(world.command(Operation::Acquire).to, nodes(&[0]));
 }
 
 /// The client's clock steps forward while a reply is on its way. That reply fits the old reading, so it can't show the step.

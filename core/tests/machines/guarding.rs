@@ -580,6 +580,25 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(0)), None, "the same life");
 }
 
+/// The client compares the clock of a new server with the other nodes, and not with the former server.
+#[test]
+fn a_new_server_has_a_clock_of_its_own() {
+    for (former, new, votes) in [(0, 2, true), (3_600, 3_600, false)] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        for (index, seconds) in [former, 0, 0].into_iter().enumerate() {
+            world.ready_with(index, ahead(&world, seconds));
+        }
+        run_to(&mut world, 31_000);
+        world.down(0);
+        let info = ServerInfo {
+            run_id: RunId::new(&[b'b'; 40]),
+            ..ahead(&world, new)
+        };
+        world.ready_with(0, info);
+        assert_eq!(world.set.problem(node(0)).is_none(), votes, "{new}");
+    }
+}
+
 /// The first readings took a minute, so they can't show that the first clock is 10 s ahead.
 #[test]
 fn clocks_are_compared_again_after_better_readings() {
@@ -643,6 +662,22 @@ fn one_slow_clock_does_not_cost_the_quorum() {
         let voters = [0, 1, 2].map(|index| world.set.problem(node(index)).is_none());
         assert_eq!(voters, [false, votes, true], "{uptime} s, {jumps}");
     }
+}
+
+/// The third clock agrees with the second one at first, and then it is set back.
+#[test]
+fn a_cleared_clock_is_announced_and_can_be_suspected_again() {
+    let mut world = guarded(3, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    connect_ahead(&mut world, 1, HOUR_US, 9_999);
+    run_to(&mut world, 100);
+    connect_ahead(&mut world, 2, HOUR_US, 9_999);
+    let votes = |it| matches!(it, Event::Node(it) if it.node == node(1) && it.problem.is_none());
+    assert!(core::iter::from_fn(|| world.poll_event()).any(votes));
+    world.down(2);
+    connect_ahead(&mut world, 2, 0, 9_999);
+    let cause = quarantine(&world, 1).cause;
+    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
 }
 
 /// The node that disagrees is down. Its clock may still be the right one.

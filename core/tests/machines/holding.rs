@@ -363,6 +363,27 @@ fn without_auto_extension_nothing_is_sent() {
     assert!(matches!(world.event(), Event::Lost(_)));
 }
 
+/// The extension succeeds although one node fails, or it fails on two nodes.
+#[test]
+fn an_extension_does_not_start_automatic_renewals() {
+    for second in [Said::Done, failed("OOM")] {
+        let mut world = World::new(3);
+        let mut request = World::request(Wait::Try);
+        request.auto_extend = false;
+        let lock = world.set.acquire(world.now, request).unwrap();
+        let acquire = world.command(Operation::Acquire);
+        world.answer_all(&acquire, &Said::Done);
+        world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+        let extend = world.command(Operation::Extend);
+        world.answer(0, &extend, failed("OOM"));
+        world.answer(1, &extend, second);
+        world.answer(2, &extend, Said::Done);
+        run_to(&mut world, VALIDITY);
+        world.no_command();
+        assert!(matches!(world.event(), Event::Lost(_)));
+    }
+}
+
 /// The release of the last holder was still on its way to one node. If one of the others fails now, the lock is lost.
 #[test]
 fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
@@ -654,6 +675,19 @@ fn an_extension_that_is_asked_for_while_one_is_pending_follows_it() {
     world.no_command();
 }
 
+#[test]
+fn a_loss_drops_the_extension_that_waits() {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    let renewal = world.first_renewal();
+    world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+    world.answer(0, &renewal, Said::Missing);
+    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert!(matches!(world.event(), Event::Lost(_)));
+    world.no_event();
+    world.no_command();
+}
+
 /// A world with a lock on five nodes, of which four must vote, and the first renewal of that lock.
 fn renewal_by_four_of_five() -> (World, Command) {
     let mut config = config(5);
@@ -895,6 +929,20 @@ fn a_failed_repair_is_left_to_the_next_extension() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
+/// A proxy has lost the reply to the repair. The next renewal finds our key on that node, so another node may lose it.
+#[test]
+fn a_node_that_renews_after_a_failed_repair_counts_again() {
+    let (mut world, lock, heal) = healing();
+    world.answer(2, &heal, failed("ERR upstream timed out"));
+    world.set.extend(world.now, lock, ttl(TTL)).unwrap();
+    let extend = world.command(Operation::Extend);
+    world.answer(2, &extend, Said::Done);
+    world.answer(0, &extend, Said::Missing);
+    world.answer(1, &extend, Said::Done);
+    assert!(matches!(world.event(), Event::Extended(_)));
+    world.no_event();
+}
+
 #[test]
 fn a_key_that_another_client_took_is_not_released() {
     let (mut world, lock, heal) = healing();
@@ -953,7 +1001,16 @@ fn a_shorter_lease_asks_for_what_is_left_of_the_longer_one() {
     world.answer(0, &extend, Said::Done);
     world.now = at(500);
     world.set.extend(world.now, lock, short).unwrap();
-    assert!(world.command(Operation::Extend).ttl.as_millis() <= 612);
+    let extend = world.command(Operation::Extend);
+    assert!(extend.ttl.as_millis() <= 612);
+    world.answer(0, &extend, Said::Done);
+    // the longer lease may also come from an extension
+    for length in [5_000, 100] {
+        world.set.extend(world.now, lock, ttl(length)).unwrap();
+        let extend = world.command(Operation::Extend);
+        assert!(extend.ttl >= ttl(5_000), "{extend:?}");
+        world.answer(0, &extend, Said::Done);
+    }
 }
 
 #[test]

@@ -166,6 +166,15 @@ fn pending_questions_are_limited() {
     }
     let refused = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
     assert_eq!(refused, Err(RequestError::TooManyInspections { limit: 4 }));
+    // the node never answers, so the inspections time out and make room
+    world
+        .set
+        .handle_timeout(world.now + config.timing.round_timeout);
+    for _ in 0..4 {
+        world.command(Operation::Inspect);
+        assert_eq!(inspected(&mut world).holder(), Holder::Unknown);
+    }
+    inspect(&mut world, InspectFor::Holder);
 }
 
 #[test]

@@ -146,6 +146,27 @@ fn a_release_at_the_end_of_validity_tells_the_loss_first() {
     assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
 }
 
+/// The process was paused, and calls the client before its timer fires.
+#[test]
+fn an_expired_lock_is_not_extended_detached_or_verified() {
+    let calls: [fn(&mut World, LockId); 3] = [
+        |world, lock| _ = world.set.extend(world.now, lock, Ttl::MAX).unwrap_err(),
+        |world, lock| assert_eq!(world.set.detach(world.now, lock), Err(UnknownLock)),
+        |world, _| world.set.close(world.now, Instant::NEVER),
+    ];
+    for call in calls {
+        let mut world = World::new(1);
+        let lock = world.hold();
+        world.now = at(VALIDITY);
+        call(&mut world, lock);
+        assert!(matches!(world.event(), Event::Lost(_)));
+        world.set.close(world.now, Instant::NEVER);
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, Said::Done);
+        assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
+    }
+}
+
 #[test]
 fn a_cancelled_acquisition_is_released_everywhere_and_silent() {
     let mut world = World::new(3);
@@ -384,6 +405,20 @@ fn close_ends_at_its_deadline_and_names_the_silent_nodes() {
     assert_eq!(world.set.poll_timeout(), None);
 }
 
+/// The client still has the subscription of its waiter when it closes.
+#[test]
+fn a_closed_client_stays_silent() {
+    let mut world = waiting(1);
+    world.set.close(world.now, at(500));
+    assert_eq!(failure(world.event()).reason, AcquireFailure::Closed);
+    assert!(matches!(world.event(), Event::Closed(_)));
+    world.set.close(world.now, at(500));
+    let refused = world.set.unlock(world.now, "key", other_owner());
+    assert_eq!(refused, Err(RequestError::Closed));
+    world.no_event();
+    assert_eq!(world.set.poll_timeout(), None);
+}
+
 #[test]
 fn a_broken_extension_is_released_when_the_node_comes_back() {
     let mut world = World::new(1);
@@ -551,6 +586,13 @@ fn a_job_is_marked_as_done_after_a_passing_error() {
     assert_eq!(again.owner, Owner::DONE);
     world.answer(0, &again, both(Said::Done, Said::Done));
     assert_eq!(released(world.event()).verdict, Verdict::Verified);
+}
+
+#[test]
+fn a_finished_job_is_not_handed_over_to_the_next_waiter() {
+    let (mut world, first, _) = queued(1);
+    assert_eq!(world.finish(first).owner, Owner::DONE);
+    world.command(Operation::Acquire);
 }
 
 #[test]
@@ -1447,12 +1489,13 @@ fn after_an_adoption_closing_does_not_wait_for_a_node_that_was_down() {
     assert!(world.set.is_closed());
 }
 
-/// The adoption has one of three nodes. Only a rival can give the other two back, and only while the lease lasts.
+/// The adoption has one of five nodes. Only a rival can give the others back, and only while the lease lasts. The last node answers
+/// after the round is lost.
 #[test]
 fn an_adoption_gives_up_if_the_lock_is_gone_on_a_quorum_or_its_lease_is_over() {
     let (gone, rival) = (Said::HeldByOther(None), held(TTL));
     for (refusal, now, gives_up) in [(&gone, 0, true), (&rival, 0, false), (&rival, TTL, true)] {
-        let mut world = World::new(3);
+        let mut world = World::new(5);
         let request = AcquireRequest {
             adopts: Some(Detached {
                 owner: other_owner(),
@@ -1465,11 +1508,17 @@ fn an_adoption_gives_up_if_the_lock_is_gone_on_a_quorum_or_its_lease_is_over() {
         world.set.acquire(world.now, request).unwrap();
         let command = world.command(Operation::HandOver);
         world.answer(0, &command, both(Said::Done, Said::Done));
-        for index in [1, 2] {
+        for index in 1..5 {
             world.answer(index, &command, both(Said::Missing, refusal.clone()));
         }
         let has_failed = matches!(world.poll_event(), Some(Event::AcquireFailed(_)));
         assert_eq!(has_failed, gives_up, "{refusal:?} at {now}");
+        // no client can use the detached key any more, so it would only block the node
+        world.command(if gives_up {
+            Operation::Release
+        } else {
+            Operation::HandOver
+        });
     }
 }
 
@@ -1594,6 +1643,18 @@ fn an_adoption_outlasts_busy_nodes_although_another_one_refuses_late() {
     world.answer(1, &command, failed("BUSY a script is running"));
     world.answer(2, &command, both(Said::Missing, Said::HeldByOther(None)));
     world.no_event();
+}
+
+#[test]
+fn an_adoption_outlasts_a_temporary_error_and_reports_a_permanent_one() {
+    let mut world = World::new(1);
+    let (_, first) = adopt(&mut world, other_owner());
+    world.answer(0, &first, failed("LOADING the dataset"));
+    world.no_event();
+    world.run_to(100);
+    let second = world.command(Operation::HandOver);
+    world.answer(0, &second, failed("NOPERM no"));
+    assert_eq!(failure(world.event()).reason, AcquireFailure::Rejected);
 }
 
 /// Two clients have some of the nodes each, and no node sends a message when the other client gives them back.
@@ -1909,6 +1970,30 @@ fn a_repair_has_a_deadline_and_the_release_is_repeated_behind_it() {
     run_to(&mut world, 1_501);
     world.no_command();
     run_to(&mut world, 1_502);
+    assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
+}
+
+/// No answer ends this release, so only a timer can end it.
+#[test]
+fn an_unlock_ends_although_its_node_stays_down() {
+    let mut config = config(1);
+    config.max_ttl = Ttl::from_millis(1_000);
+    let mut world = World::with(&config);
+    world.down(0);
+    world.set.unlock(world.now, "key", other_owner()).unwrap();
+    run_to(&mut world, 600_000);
+    world.ready(0);
+    world.no_command();
+}
+
+#[test]
+fn unlock_reaches_a_node_that_comes_back() {
+    let mut world = World::new(3);
+    world.down(2);
+    world.set.unlock(world.now, "key", other_owner()).unwrap();
+    let release = world.command(Operation::Release);
+    world.answer_all(&release, &Said::Done);
+    world.ready(2);
     assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
 

@@ -725,10 +725,10 @@ fn a_refusal_from_before_a_new_connection_is_outdated() {
 
 #[test]
 fn holders_and_cancelled_waiters_get_no_more_messages() {
-    let (mut world, lock) = waiting(1);
-    world.set.cancel(world.now, lock);
-    free(&mut world, 0, A);
-    assert_eq!(next(&mut world), None);
+    let (mut cancelled, lock) = waiting(1);
+    cancelled.set.cancel(cancelled.now, lock);
+    free(&mut cancelled, 0, A);
+    assert_eq!(next(&mut cancelled), None);
     let (mut world, _) = waiting(1);
     free(&mut world, 0, A);
     assert!(asks_by(&mut world, 1));
@@ -736,18 +736,20 @@ fn holders_and_cancelled_waiters_get_no_more_messages() {
     world.answer(0, &last, Said::Done);
     acquired(world.event());
     // the client leaves both channels after a while without waiters, whether it holds the lock or not
-    let mut left = Vec::new();
-    while world.now < at(11_000) {
-        world.now = world.set.poll_timeout().unwrap_or(at(11_000));
-        world.set.handle_timeout(world.now);
-        while world.poll_event().is_some() {}
-        while let Some(command) = next(&mut world) {
-            if command.operation() == Operation::Unsubscribe {
-                left.push(command.keys.first().clone());
+    for mut world in [cancelled, world] {
+        let mut left = Vec::new();
+        while world.now < at(11_000) {
+            world.now = world.set.poll_timeout().unwrap_or(at(11_000));
+            world.set.handle_timeout(world.now);
+            while world.poll_event().is_some() {}
+            while let Some(command) = next(&mut world) {
+                if command.operation() == Operation::Unsubscribe {
+                    left.push(command.keys.first().clone());
+                }
             }
         }
+        assert_eq!(left, ["a", "b"]);
     }
-    assert_eq!(left, ["a", "b"]);
 }
 
 #[test]

@@ -280,6 +280,10 @@ fn a_lock_tries_again_after_the_subscription_of_another_one() {
     while world.next_command().is_some() {}
     refuse(&mut world, &single);
     assert!(asks_by(&mut world, 20));
+    // no message has come, but that does not show that the key was deleted by hand
+    let again = world.last.clone().unwrap();
+    world.answer_all(&again, &Said::Done);
+    acquired(world.event());
 }
 
 #[test]
